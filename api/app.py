@@ -1,4 +1,4 @@
-"""The HTTP side of a gateway: the application, and the server around it."""
+"""A gateway's aiohttp application, and the server that runs it."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ _OPENAPI = document(ROUTES)
 
 
 MIDDLEWARES = (endpoint.aws_middleware, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
-"""The steps of every request on its way to a handler."""
+"""The middlewares that every request passes, outermost first."""
 
 
 def application(
     client: ClusterClient, settings: HttpSettings, outer_middlewares: Sequence[Middleware] = ()
 ) -> web.Application:
-    """The application: every route of this node. `outer_middlewares`: what requests pass before all else."""
+    """Build the application with all routes. `outer_middlewares` run before the standard ones."""
     app = web.Application(middlewares=(*outer_middlewares, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
     app[CLIENT] = client
     app[DECODER] = decoder = DecoderProcess()
@@ -78,7 +78,7 @@ def application(
 
 
 class HttpServer:
-    """Serves the application on one address until closed."""
+    """Serves the application on one address until it is closed."""
 
     def __init__(
         self,
@@ -87,11 +87,11 @@ class HttpServer:
         certificate: Certificate | None = None,
         outer_middlewares: Sequence[Middleware] = (),
     ) -> None:
-        """With a `certificate`, HTTPS is served, and nothing else."""
+        """With a `certificate`, serve only HTTPS."""
         app = application(client, settings, outer_middlewares)
         self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
         self.keys = app[KEYS]
-        # What stands around the middlewares wants to see every request.
+        # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
         shortcuts = Shortcuts((lambda _: None) if outer_middlewares else shortcut_for, settings.request_bytes_max)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)
         self._certificate = certificate
@@ -103,7 +103,7 @@ class HttpServer:
         self._certificate_watch: asyncio.Task[None] | None = None
 
     async def start(self, host: str, port: int) -> int:
-        """Listen; several gateways may share the address. Returns the port. Raises `OSError`."""
+        """Start listening and return the port. Several gateways may share the address. Raises `OSError`."""
         await self._runner.setup()
         self.meter.process.start()
         if self._certificate is not None:
@@ -116,7 +116,7 @@ class HttpServer:
         return int(self._runner.addresses[0][1])
 
     async def close(self) -> None:
-        """Stop listening, answer what waits, let what is under way end, and close. See `api.http.drain`."""
+        """Stop listening, end long polls, let in-flight requests finish, and close. See `api.http.drain`."""
         for site in list(self._runner.sites):
             await site.stop()
         if self._port is not None and self._certificate_watch is not None:

@@ -1,4 +1,4 @@
-"""All that a node serves: each module's `ROUTES`, in one list that the server, access and /openapi.json read."""
+"""All routes of a node: each module's `ROUTES`, joined for the server, for authorization and for /openapi.json."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, flow, holders, problems, search
 
 ROUTES: tuple[Route, ...] = (
-    # They are tried in this order: what is asked for most stands first.
+    # Routes are matched in this order, so the most frequent come first.
     *send.ROUTES,
     *receive.ROUTES,
     *settle.ROUTES,
@@ -63,4 +63,4 @@ SERVED = (
 """`ROUTES`, and HEAD for each GET that changes nothing: GET /receive_message takes a message."""
 
 RIGHTS = {(route.method, route.path): route.right for route in SERVED}
-"""The least that any request to a route needs."""
+"""The minimum right that each route requires."""

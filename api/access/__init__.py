@@ -1,1 +1,1 @@
-"""Who asks, and what that allows: keys, signatures, rights, request rates."""
+"""Authentication and authorization: access keys, signatures, rights and rate limits."""

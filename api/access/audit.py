@@ -1,4 +1,4 @@
-"""Noting what is asked to be changed, whichever API it comes by, for the audit log (`cluster.audit`)."""
+"""Collects the changes requested through any API for the audit log (`cluster.audit`)."""
 
 from __future__ import annotations
 
@@ -17,31 +17,34 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Management, Operation
 
 FLUSH_INTERVAL_S = 0.5
-"""Time for which records are gathered. Equal ones become one, so that repeated requests cannot fill the log."""
+"""How long records are buffered. Identical records are merged, so that repeated requests cannot fill the log."""
 REFUSED_MAX = 20
-"""Different refusals of one access key within so long; of others it is told how many there were, and not on what: names
-can be made up, and the log has room for some 100,000 records."""
+"""Most distinct refusals recorded per access key in one flush interval. Further ones are counted without the resource
+name: a client can invent names, and the log holds only about 100,000 records.
+"""
 NAME_CHARACTERS_MAX = 256
-"""Characters of a name: nothing that there is has a longer one."""
+"""Longest name that is recorded. No valid resource name is longer."""
 TIMEOUT_MS = 2000
 _CHANGES = frozenset(get_args(Management))
 
 
 class Change(NamedTuple):
-    """The change that a request asks for, and its access key."""
+    """A requested change, and the access key that requested it."""
 
     key: str
     what: str
     on: str
     part: str = ""
-    """The part that is changed, such as a message's id. Of many like changes only the number is kept."""
+    """The part of the resource that is changed, such as a message id. It is dropped when similar records are merged."""
 
 
 CHANGE = web.RequestKey("change", Change)
 
 
 def changed_by(operation: Operation) -> str | None:
-    """The name of what an operation changes; None if it changes nothing but messages that flow."""
+    """Return the name of the resource that an operation changes; None if it only sends, receives or settles
+    messages.
+    """
     if type(operation) not in _CHANGES:
         return None
     names = (getattr(operation, name, "") for name in ("queue", "topic", "schedule", "id"))
@@ -49,23 +52,23 @@ def changed_by(operation: Operation) -> str | None:
 
 
 class Audit:
-    """Gathers what this gateway was asked to change, and hands it in to the node's replica."""
+    """Buffers this gateway's audit records, and sends them to the node's replica."""
 
     def __init__(self, client: ClusterClient) -> None:
         self._client = client
         self._pending: Counter[ChangeRecord] = Counter()
         self._parts: dict[ChangeRecord, str] = {}
         self._refused: Counter[str] = Counter()
-        """Number of different refusals, by access key."""
+        """The number of distinct refusals, by access key."""
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def record(self, request: web.BaseRequest, status: int, refusal: str = "") -> None:
-        """Note what became of a request, if it was to change something."""
+        """Record the outcome of a request, if it asked for a change."""
         change = request.get(CHANGE)
         if change is None:
             return
-        second_ms = int(time.time()) * 1000  # alike within a second are one
+        second_ms = int(time.time()) * 1000  # identical records within one second are merged
         on, part, address = change.on[:NAME_CHARACTERS_MAX], change.part[:NAME_CHARACTERS_MAX], request.remote or ""
         record = ChangeRecord(second_ms, "", change.key, address, change.what, on, status, refusal)
         if refusal and record not in self._pending:
@@ -84,7 +87,7 @@ class Audit:
         task.add_done_callback(self._tasks.discard)
 
     async def flush(self) -> None:
-        """Hand in what there is now."""
+        """Send the buffered records now."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -97,7 +100,7 @@ class Audit:
                 else msgspec.structs.replace(record, on=f"{record.on}/{parts[record]}")
                 for record, count in pending.items()
             ]
-            with suppress(ClusterError):  # without its replica the node ends soon
+            with suppress(ClusterError):  # a node without its replica exits soon anyway
                 await self._client.append_audit_records(records, timeout_ms=TIMEOUT_MS)
 
 

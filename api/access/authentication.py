@@ -1,7 +1,7 @@
-"""Who may come in: every request of the native API, before it is read, and what both APIs share of that.
+"""Authenticates and authorizes each request to the native API, before its body is decoded.
 
-As long as there is no access key, programs on this machine are let in as they are, and nobody else. As soon as there is
-one, every request must come with one: by HTTP Basic, or signed as AWS's clients sign (`api.access.sigv4`).
+While the cluster has no access keys, only programs on the node's own machine are served. Once a key exists, every
+request needs one, through HTTP Basic or through an AWS signature (`api.access.sigv4`).
 """
 
 from __future__ import annotations
@@ -32,20 +32,22 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Operation
 
 SERVICE = "trimaran"
-"""The service that requests of the native API are signed for."""
+"""The service name in signatures of native API requests."""
 _CROSS_SITE_READ_RIGHTS = NODE_LOCAL_RIGHTS | {Right.LOOK}
-"""Rights to see what no foreign page is shown, though it may lead there."""
+"""Rights for which cross-site reads are allowed: another site may link to these responses, but cannot read them."""
 _O = TypeVar("_O", bound=Operation)
 GRANT = web.RequestKey("grant", Grant)
 
 
 def authentication_middleware(rights: Mapping[tuple[str, str], Right]) -> Middleware:
-    """Let in whoever may come; tell all others why not, and what to do. rights: the one that each route needs."""
+    """Create the middleware that authenticates and authorizes requests. `rights` has the right that each route
+    needs.
+    """
 
     @web.middleware
     async def authenticate_request(request: web.Request, handler: Handler) -> web.StreamResponse:
         resource = request.match_info.route.resource
-        if resource is not None:  # there is such a route
+        if resource is not None:  # the request matches a route
             right = rights.get((request.method, resource.canonical), Right.ADMINISTER)
             if right is not Right.OPEN:
                 request[GRANT] = await identify(request, right)
@@ -56,9 +58,9 @@ def authentication_middleware(rights: Mapping[tuple[str, str], Right]) -> Middle
 
 
 async def authorize_and_handle(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
-    """Answer a request whose sender is known, if its key has the right that its route needs.
+    """Run the handler for an authenticated request, if its key has the right that the route needs.
 
-    What is to be changed is noted for the audit log. Raises `Problem` and `ClusterError`.
+    Requests for changes are recorded in the audit log. Raises `Problem` and `ClusterError`.
     """
     if right not in AUDITED_RIGHTS or request.method in READ_METHODS:
         _check_route(request, right)
@@ -85,7 +87,7 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
 
 
 def _check_route(request: web.Request, right: Right) -> None:
-    """Raises `Problem` unless whoever asks has the right on all that the path names."""
+    """Raise `Problem` unless the caller has the right on every resource in the path."""
     grant = request[GRANT]
     if grant.key is not None:
         named = [request.match_info[each] for each in NAMED_RESOURCES if each in request.match_info]
@@ -95,15 +97,16 @@ def _check_route(request: web.Request, right: Right) -> None:
 
 
 def authorize(request: web.Request, operation: _O, *, local: bool = False) -> _O:
-    """The operation as the sender of the request may have it done. `local`: by this node's own replica.
+    """Check the caller's rights and rate limits, and return the operation restricted to the caller's queues.
 
-    Raises `Problem` if it may not; and `ClusterError` when it is not known for sure who asks.
+    `local` means that this node's own replica will answer. Raises `Problem` if the operation is not allowed, and
+    `ClusterError` if the caller was authenticated with keys that may be out of date.
     """
     return authorize_grant(request[GRANT], operation, local=local)
 
 
 def authorize_grant(grant: Grant, operation: _O, *, local: bool = False) -> _O:
-    """The operation as somebody with these rights may have it done. Raises as `authorize`."""
+    """Authorize an operation for the holder of `grant`, as `authorize` does for a request."""
     if grant.error is not None and not local:
         raise grant.error
     need = grant.missing(operation)
@@ -116,13 +119,16 @@ def authorize_grant(grant: Grant, operation: _O, *, local: bool = False) -> _O:
 
 
 def revoked() -> Problem:
-    """The refusal of whoever has waited with a key that is none any more."""
+    """Return the problem for a request whose key was revoked while it waited."""
     return _unauthorized("The access key was revoked.")
 
 
 def too_many(excess: Excess) -> Problem:
-    """The refusal of a request that comes too soon after others."""
-    quota, remedy = excess.quota, "Try again after the seconds of Retry-After. An admin sets quotas: trimaran quotas."
+    """Return the problem for a request that exceeds a rate limit."""
+    quota, remedy = (
+        excess.quota,
+        "Retry after the Retry-After delay, or have an admin raise the quota: trimaran quotas.",
+    )
     more = {"quota": quota.pattern, "limit": quota.requests_per_s, "remedy": remedy}
     problem = Problem(429, "too-many-requests", "There are too many requests", excess.detail, **more)
     problem.headers["Retry-After"] = str(excess.retry_after_s)
@@ -130,7 +136,7 @@ def too_many(excess: Excess) -> Problem:
 
 
 def forbidden(grant: Grant, need: Need) -> Problem:
-    """The refusal of what a key does not allow."""
+    """Return the problem for a request that its key does not allow."""
     assert grant.key is not None
     roles, queues = " and ".join(grant.key.roles), ", ".join(grant.key.queues)
     where = "" if need.name is None else f" on {need.name[:100]}"
@@ -139,13 +145,13 @@ def forbidden(grant: Grant, need: Need) -> Problem:
         403,
         "forbidden",
         "The access key does not allow this",
-        f"{grant.key.id}, {roles} of {queues}, has not the right to {right}{where}.",
-        remedy="Use a key that may; an admin makes one with `trimaran keys create`.",
+        f"{grant.key.id}, {roles} of {queues}, lacks the right to {right}{where}.",
+        remedy="Use a key with this right. An admin can create one with `trimaran keys create`.",
     )
 
 
 async def identify(request: web.Request, right: Right) -> Grant:
-    """Find out who asks, for something that needs this right. Raises `Problem` and `ClusterError`."""
+    """Authenticate a request that needs `right`, and return the caller's grant. Raises `Problem` and `ClusterError`."""
     cache = request.app[KEYS]
     local = right in NODE_LOCAL_RIGHTS or (
         request.method in READ_METHODS and request.query.get("consistency") == "local"
@@ -155,26 +161,26 @@ async def identify(request: web.Request, right: Right) -> Grant:
         if is_local(request) or (request.app[SETTINGS].insecure_listen and not is_from_browser(request)):
             return Grant(None, key_set.error, key_set.throttle, key_set.changed_index)
         raise _unauthorized(
-            "There are no access keys yet, and without them only programs on the same machine are served, which ask "
-            "for it by its address or as localhost.",
-            "Make the first on a node's own machine: trimaran keys create --role admin.",
+            "There are no access keys yet. Until there are, a node serves only programs on the same machine that "
+            "connect to a loopback address or to localhost.",
+            "Create the first key on a node's own machine: trimaran keys create --role admin.",
         )
     authorization = request.headers.get("Authorization", "")
     scheme = authorization.partition(" ")[0].lower()
     if scheme == "basic":
         if request.method not in READ_METHODS or right not in _CROSS_SITE_READ_RIGHTS:
-            reject_cross_site(request)  # browsers remember a secret, and send it for any page
+            reject_cross_site(request)  # browsers cache Basic credentials, and send them for any page
         key = await _verify_secret(request, key_set, *_basic(authorization))
         return Grant(key, key_set.error, key_set.throttle, key_set.changed_index)
     if scheme == sigv4.ALGORITHM.lower():
         return Grant(await _verify_signature(request, cache, key_set), key_set.error, key_set.throttle)
     raise _unauthorized(
-        "The Authorization is of another kind." if authorization else "The request comes without a key."
+        "The Authorization scheme is not supported." if authorization else "The request has no access key."
     )
 
 
 async def sign_in(request: web.Request, key_id: str, secret: str) -> AccessKey:
-    """The access key of this id, if that is its secret. Raises `Problem` and `ClusterError`."""
+    """Return the access key with this id, if the secret matches. Raises `Problem` and `ClusterError`."""
     return await _verify_secret(request, await request.app[KEYS].current(local=True), key_id, secret.encode())
 
 
@@ -182,7 +188,7 @@ async def _verify_secret(request: web.Request, key_set: KeySet, key_id: str, sec
     key = await request.app[KEYS].find(key_id, key_set)
     if not hmac.compare_digest(secret, b"" if key is None else key.secret.encode()) or key is None:
         await delay_failed_sign_in(request, key_set, key_id, key)
-        raise _unauthorized("There is no such access key, or its secret is another.")
+        raise _unauthorized("There is no such access key, or the secret is wrong.")
     reservation_of(request).transfer_to(key.id)
     return key
 
@@ -194,7 +200,7 @@ def _basic(authorization: str) -> tuple[str, bytes]:
             return key_id.decode("ascii"), secret
     except (binascii.Error, UnicodeError, ValueError):
         pass
-    raise _unauthorized("The Authorization header cannot be read.")
+    raise _unauthorized("The Authorization header is malformed.")
 
 
 async def _verify_signature(request: web.Request, cache: KeyCache, key_set: KeySet) -> AccessKey:
@@ -207,7 +213,7 @@ async def _verify_signature(request: web.Request, cache: KeyCache, key_set: KeyS
             raise _unauthorized("There is no such access key.")
         reservation_of(request).claim(key.id)
         inner = http_request(request, await read_bytes(request))
-        url = request.rel_url  # whose path was routed, and whose query is read: no other may be what was signed
+        url = request.rel_url  # verify exactly the path that was routed and the query that handlers read
         inner = inner._replace(target=f"{url.raw_path}?{url.raw_query_string}")
         try:
             sigv4.verify(claim, inner, key.secret, SERVICE, datetime.now(UTC), native=True)
@@ -222,6 +228,6 @@ async def _verify_signature(request: web.Request, cache: KeyCache, key_set: KeyS
 
 def _unauthorized(detail: str, remedy: str = "") -> Problem:
     advice = "Send the key's id and secret by HTTP Basic, or sign with them (AWS Signature 4, service trimaran)."
-    problem = Problem(401, "unauthorized", "It is not known who asks", detail, remedy=remedy or advice)
+    problem = Problem(401, "unauthorized", "Authentication failed", detail, remedy=remedy or advice)
     problem.headers["WWW-Authenticate"] = 'Basic realm="trimaran"'
     return problem

@@ -26,9 +26,10 @@ _INDIRECT_HEADERS = (*_PROXY_HEADERS, *_BROWSER_HEADERS)
 
 
 async def delay_failed_sign_in(request: web.Request, key_set: KeySet, key_id: str, key: AccessKey | None) -> None:
-    """Wait until a failed sign-in may be answered.
+    """Delay the response to a failed sign-in.
 
-    That is as long if there is such a key as if there is none, for which the cluster was asked once more.
+    The delay does not reveal whether the key exists: an unknown key has caused a refetch, so a known key waits for one
+    too.
     """
     if key is not None and key_set.error is None:
         with contextlib.suppress(ClusterError):
@@ -37,7 +38,7 @@ async def delay_failed_sign_in(request: web.Request, key_set: KeySet, key_id: st
 
 
 def http_request(request: web.Request, body: bytes) -> HttpRequest:
-    """The request as its sender signed it."""
+    """Return the request for signature verification, with the hosts and paths that a proxy may have rewritten."""
     headers = list(request.headers.items())
     if request.app[SETTINGS].trust_forwarded and "X-Forwarded-Host" in request.headers:
         headers = [pair for pair in headers if pair[0].lower() != "host"]
@@ -48,7 +49,7 @@ def http_request(request: web.Request, body: bytes) -> HttpRequest:
 
 
 def is_local(request: web.Request) -> bool:
-    """Whether a program on this machine asks: not somebody behind a proxy on it, and no page in a browser on it."""
+    """Whether the caller is a program on this machine, and neither a client behind a proxy nor a page in a browser."""
     return (
         not _has(request, _INDIRECT_HEADERS)
         and _is_loopback(request.remote or "")
@@ -57,7 +58,7 @@ def is_local(request: web.Request) -> bool:
 
 
 def is_on_this_machine(request: web.Request) -> bool:
-    """Whether a browser or a program on this machine asks, by a name that no foreign page can have."""
+    """Whether the caller is a browser or a program on this machine, using a host name that no other site can have."""
     is_allowed_address = _is_loopback(request.remote or "") or request.app[SETTINGS].insecure_listen
     return (
         is_allowed_address and not _has(request, _PROXY_HEADERS) and _is_loopback_host(request.headers.get("Host", ""))
@@ -71,7 +72,7 @@ def is_from_browser(request: web.Request) -> bool:
 
 def _has(request: web.Request, names: tuple[istr, ...]) -> bool:
     headers = request.headers
-    for name in names:  # noqa: SIM110 - a request without keys comes by here, and `any` costs it more than the rest
+    for name in names:  # noqa: SIM110 - every keyless request runs this, and `any` would dominate its cost
         if name in headers:
             return True
     return False
@@ -79,14 +80,14 @@ def _has(request: web.Request, names: tuple[istr, ...]) -> bool:
 
 @lru_cache(maxsize=1024)
 def _is_loopback_host(host: str) -> bool:
-    """Whether a Host header names this machine as no page's can but one of its own.
+    """Whether a Host header names this machine in a way that another site cannot exploit.
 
-    Browsers say where a request comes from only to hosts that they trust: localhost, 127.0.0.0/8 and [::1]. By any
-    other name (0.0.0.0, [::ffff:127.0.0.1], the machine's) a foreign page's GET looks like a program's. Besides, who
-    owns a name may have it lead here, and a browser then takes the node for that page's own server.
+    Browsers report a request's origin only to hosts that they trust: localhost, 127.0.0.0/8 and [::1]. Under any other
+    name (0.0.0.0, [::ffff:127.0.0.1], the machine's name), a cross-site GET looks like a program's request. Also, the
+    owner of a domain can point it at this machine (DNS rebinding), and the browser then treats the node as same-origin.
     """
     name = re.sub(r":\d*$", "", host).lower()
-    if name in ("", "localhost", "[::1]") or name.endswith(".localhost"):  # no browser leaves it empty
+    if name in ("", "localhost", "[::1]") or name.endswith(".localhost"):  # browsers never send an empty host
         return True
     try:
         return ipaddress.IPv4Address(name).is_loopback

@@ -1,4 +1,4 @@
-"""Pages of other sites: a browser sends what it knows of a node, a cookie or a secret, for any page that asks it to."""
+"""Protection against cross-site requests: a browser sends a node's cookie or credentials on behalf of any page."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from trimaran.api.http.request import SETTINGS
 
 
 def reject_cross_site(request: web.Request) -> None:
-    """Raises `Problem` if a browser sends the request for a page of another site."""
+    """Raise `Problem` if a browser sent the request on behalf of another site."""
     site, origin = request.headers.get("Sec-Fetch-Site"), request.headers.get("Origin")
     if site is None and origin is None:
-        return  # a program
+        return  # not a browser
     host = request.headers.get("Host", "")
     if request.app[SETTINGS].trust_forwarded:
         host = first_value(request.headers.get("X-Forwarded-Host", host))
     is_own_origin = bool(origin) and origin in (f"http://{host}", f"https://{host}", request.app[PUBLIC_URL].origin)
-    is_own = is_own_origin if site is None else site in ("same-origin", "none")  # none: no page
+    is_own = is_own_origin if site is None else site in ("same-origin", "none")  # none: initiated by the user
     if not is_own:
-        remedy = "Do it on a page of this node's console. Behind a proxy, forward the Host header or set --public-url."
-        detail = "It came from a page of another site, so nothing was done."
-        raise Problem(403, "foreign-page", "Another site asks for this", detail, remedy=remedy)
+        remedy = "Use this node's own console. Behind a proxy, forward the Host header or set --public-url."
+        detail = "The request came from a page of another site, and had no effect."
+        raise Problem(403, "foreign-page", "Cross-site request refused", detail, remedy=remedy)
 
 
 def first_value(listed: str) -> str:
-    """The first of a list in a header: the proxy nearest to the client has written it."""
+    """Return the first value of a comma-separated header, which the proxy nearest to the client has written."""
     return listed.partition(",")[0].strip()

@@ -23,14 +23,18 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 
 REFETCH_INTERVAL_S = 0.2
-"""Who names a key that is not known waits until the cluster is asked, which is no more often than so: the key may have
-been made a moment ago, but anybody may name one."""
+"""Shortest interval between refetches for unknown key ids. An unknown key may have been created a moment ago, so its
+request waits for a refetch; the interval keeps anonymous clients from flooding the leader.
+"""
 _log = structlog.get_logger()
 
 
 class KeySet(NamedTuple):
-    """The keys as of the log entry that last changed them. `error`: why there may have been a later one. `throttle`
-    counts requests, if quotas limit any."""
+    """The access keys as of `changed_index`, the log entry that last changed them.
+
+    `error` is set if the cluster could not confirm that they are current. `throttle` is set if a quota limits request
+    rates.
+    """
 
     keys: Mapping[str, records.AccessKey]
     changed_index: int
@@ -42,10 +46,10 @@ NO_KEYS = KeySet({}, 0)
 
 
 class KeyCache:
-    """The cluster's access keys, as this gateway knows them.
+    """This gateway's copy of the cluster's access keys.
 
-    The leader reports which log entry last changed them, with every change at once: a copy of that entry or a later one
-    is used, any other is fetched anew before it decides anything. Without a leader they are asked for each time.
+    The leader immediately reports the index of each log entry that changes the keys. A copy as of that entry or a later
+    one is used; an older copy is refetched before it authenticates anything. Without a leader, every request fetches.
     """
 
     def __init__(self, client: ClusterClient, seal: SealFile, timeout_ms: int) -> None:
@@ -57,9 +61,10 @@ class KeyCache:
         self._opened: dict[bytes, AccessKey] = {}
 
     async def current(self, *, local: bool = False) -> KeySet:
-        """All keys. `local`: for what this node answers by itself, for which its own replica may have to do.
+        """Return the current keys. Raises `ClusterError`.
 
-        Raises `ClusterError`.
+        `local` is for requests that this node answers alone: if the cluster is unavailable, its own replica's keys are
+        used.
         """
         changed_index = self._client.access_index()
         if changed_index == 0:
@@ -79,8 +84,10 @@ class KeyCache:
         return self._key_set
 
     async def withhold_if_revoked(self, grant: Grant, operation: Operation, outcome: Outcome) -> bool:
-        """Withhold the answer to a request whose key was revoked while it waited, and give back what a receive has got.
-        Returns whether that was so."""
+        """Return whether to withhold a response because its key was revoked while the request waited.
+
+        In that case, release the messages that a receive has leased.
+        """
         inner = operation.operation if isinstance(operation, Keyed) else operation
         if grant.key is None or not isinstance(inner, Receive | AwaitCompletion) or self._client.access_index() is None:
             return False
@@ -88,13 +95,15 @@ class KeyCache:
             if grant.key.id in (await self.current()).keys:
                 return False
         except ClusterError:
-            return False  # it was let in, and a leader that has just gone is no reason to withhold what it got
+            return False  # the request was authorized, and losing the leader is no reason to withhold its response
         if isinstance(inner, Receive):
             self._client.release_messages(inner, outcome)
         return True
 
     async def find(self, key_id: str, key_set: KeySet) -> AccessKey | None:
-        """The key of this id; one that was made a moment ago is known too. Raises `ClusterError`."""
+        """Return the key with this id, or None. An unknown id causes a refetch, to find new keys. Raises
+        `ClusterError`.
+        """
         found = key_set.keys.get(key_id)
         if found is None and key_set.error is None:
             await self.refetch()
@@ -102,18 +111,21 @@ class KeyCache:
         return None if found is None else self._open(found)
 
     async def refetch(self) -> None:
-        """Ask the cluster once more, when its time comes. Whoever waits for that shares it. Raises `ClusterError`."""
+        """Refetch the keys, at most once per `REFETCH_INTERVAL_S`. Concurrent callers share one fetch.
+
+        Raises `ClusterError`.
+        """
         if self._refetching is None:
             self._refetching = asyncio.create_task(self._refetch())
             self._refetching.add_done_callback(_consume_exception)
         await asyncio.shield(self._refetching)
 
     def seal(self, key_id: str, secret: str) -> bytes:
-        """The secret of a new key, as it is kept. Raises `SealError`."""
+        """Encrypt the secret of a new key for storage. Raises `SealError`."""
         return self.seal_file.sealer().seal(key_id, secret)
 
     def unseal(self, key: records.AccessKey) -> str:
-        """The secret of a key that is kept. Raises `SealError`."""
+        """Decrypt the secret of a stored key. Raises `SealError`."""
         return self.seal_file.sealer().open(key.id, key.sealed)
 
     def _open(self, key: records.AccessKey) -> AccessKey:
@@ -122,13 +134,13 @@ class KeyCache:
             try:
                 secret = self.unseal(key)
             except SealError as error:
-                _log.error("cannot open an access key", key=key.id, cause=str(error))
-                raise ClusterError("not_done", f"this node cannot tell who asks: {error}") from error
+                _log.error("cannot decrypt an access key", key=key.id, cause=str(error))
+                raise ClusterError("not_done", f"this node cannot verify access keys: {error}") from error
             opened = self._opened[key.sealed] = AccessKey(key.id, secret, tuple(key.roles), tuple(key.queues))
         return opened
 
     async def _fetch(self) -> None:
-        """Ask the cluster. Whoever asks meanwhile shares the answer."""
+        """Fetch the keys from the cluster. Concurrent callers share one fetch."""
         if self._fetching is None:
             self._fetching = asyncio.create_task(self._fetch_once())
             self._fetching.add_done_callback(self._fetched)
@@ -136,13 +148,13 @@ class KeyCache:
 
     async def _refetch(self) -> None:
         await asyncio.sleep(self._refetched_s + REFETCH_INTERVAL_S - time.monotonic())
-        self._refetching, self._refetched_s = None, time.monotonic()  # who comes later needs a later answer
+        self._refetching, self._refetched_s = None, time.monotonic()  # later callers need a later fetch
         await self._fetch_once()
 
     async def _fetch_once(self) -> None:
         reply = await self._client.submit(ListAccessKeys(), timeout_ms=self._timeout_ms)
         assert not isinstance(reply.outcome, Refused), "this query is never refused"
-        if reply.outcome.changed_index > self._key_set.changed_index:  # else the requests counted so far stay counted
+        if reply.outcome.changed_index > self._key_set.changed_index:  # otherwise keep the throttle's counts
             self._key_set = self._read(reply.outcome)
             sealed = {key.sealed for key in reply.outcome.keys}
             self._opened = {each: key for each, key in self._opened.items() if each in sealed}
@@ -152,11 +164,11 @@ class KeyCache:
         _consume_exception(task)
 
     async def _read_local(self, error: ClusterError) -> KeySet:
-        """The keys as this node's own replica has them: good enough for what it holds itself, which is as old."""
+        """Return the keys in this node's own replica. They are as recent as the local data that they protect."""
         try:
             outcome = (await self._client.read_local(ListAccessKeys(), timeout_ms=self._timeout_ms)).outcome
         except ClusterError:
-            return self._key_set._replace(error=error)  # then there is nothing to tell but that
+            return self._key_set._replace(error=error)  # the node can then report only this error
         if isinstance(outcome, AccessKeyList) and outcome.changed_index > self._key_set.changed_index:
             return self._read(outcome, error)
         return self._key_set._replace(error=error)
@@ -168,7 +180,7 @@ class KeyCache:
 
 
 def _consume_exception(task: asyncio.Task[None]) -> None:
-    """Fetch the task's exception: it reaches those who wait, and asyncio would log it if nobody does any more."""
+    """Retrieve the task's exception. Waiters get it anyway, but asyncio would log it if all have been cancelled."""
     if not task.cancelled():
         task.exception()
 

@@ -1,7 +1,7 @@
-"""Requests a second, as far as quotas allow them.
+"""Enforces the quotas on requests per second.
 
-Each gateway counts by itself, and lets as many come as its node's share is, spread as they like over a second. So
-nothing is asked of the cluster, and clients that keep to one node of three get a third.
+Each gateway counts on its own and allows its node's share of the quota, in bursts of up to one second's worth. This
+needs no coordination, but clients that use only one of three nodes get a third of the quota.
 """
 
 from __future__ import annotations
@@ -16,36 +16,36 @@ from trimaran.storage.roles import matches
 from trimaran.storage.work.usage import is_for_key
 
 COUNT_NODES_S = 10.0
-"""How often it is looked how many nodes there are."""
+"""How often the number of nodes is refreshed."""
 BURST_S = 1.0
-"""A quota's requests of so long may come at once."""
+"""A burst may use this many seconds' worth of a quota."""
 
 
 class Excess(NamedTuple):
-    """A request comes too soon: whose quota that is, and when to try again."""
+    """An exceeded rate limit: the quota, and when to retry."""
 
     quota: Quota
     retry_after_s: int
 
     @property
     def detail(self) -> str:
-        """The reason, for the client."""
-        return f"The quota of {self.quota.pattern} is {self.quota.requests_per_s} requests a second in all nodes."
+        """The explanation for the client."""
+        return f"The quota of {self.quota.pattern} is {self.quota.requests_per_s} requests a second across all nodes."
 
 
 class Throttle:
-    """Counts the requests of those quotas that limit them."""
+    """Counts requests against the quotas that limit request rates."""
 
     def __init__(
         self, quotas: Sequence[Quota], nodes: Callable[[], int], monotonic: Callable[[], float] = time.monotonic
     ) -> None:
         self._quotas, self._nodes, self._monotonic = quotas, nodes, monotonic
         self._used_until_s: dict[str, float] = {}
-        """Up to when each quota is used up."""
+        """For each quota, the time until which its allowance is already spent."""
         self._node_count, self._counted_s = 1, -inf
 
     def excess(self, owner: str, names: frozenset[str]) -> Excess | None:
-        """Count a request of an access key that has to do with what has these names; or say why it may not be."""
+        """Count a request by the access key `owner` on the resources `names`, or return the limit that it exceeds."""
         now_s, used_s = self._monotonic(), dict[str, float]()
         if now_s >= self._counted_s + COUNT_NODES_S:
             self._node_count, self._counted_s = self._nodes(), now_s

@@ -38,14 +38,14 @@ class _BlockedError(Exception):
 
 
 class AccessReset:
-    """Looks for a request in one data directory, and carries it out."""
+    """Watches one data directory for a reset request, and carries it out."""
 
     def __init__(self, client: ClusterClient, seal: SealFile, data: Path, timeout_ms: int) -> None:
         self._client, self._seal, self._data, self._timeout_ms = client, seal, data, timeout_ms
         self._blocked = ""
         """Why the pending request could not be carried out at the last attempt."""
         self._done = ""
-        """The admin key of the last finished request. If its file cannot be deleted, it is still not repeated."""
+        """The admin key of the last finished request. It prevents a repeat if the request file cannot be deleted."""
 
     async def attempt(self) -> None:
         """Carry out the pending request, if there is one and the cluster allows it now."""
@@ -80,7 +80,7 @@ class AccessReset:
         elif request.id != self._done:
             await self._reset(request)
             self._done = request.id
-        if reset_files.read_request(self._data) == request:  # else a newer request has replaced it
+        if reset_files.read_request(self._data) == request:  # otherwise a newer request has replaced it
             (self._data / REQUEST_FILE).unlink()
 
     async def _reset(self, request: ResetRequest) -> None:

@@ -19,7 +19,7 @@ VALID_HOURS = 24
 
 
 class ResetRequest(msgspec.Struct, frozen=True):
-    """Asks the node to create this admin key.
+    """A request to create this admin key.
 
     seal_key_lost: also give new secrets to the keys that the node's seal key cannot decrypt. revoke: the key to revoke
     if the cluster is at its limit of keys.
@@ -50,7 +50,7 @@ class ReplacedKeys(msgspec.Struct, frozen=True):
 
 
 def write_request(data: Path, request: ResetRequest) -> None:
-    """Leave a request in a data directory, in place of any pending one. Raises `OSError`."""
+    """Write a request to a data directory, replacing any pending one. Raises `OSError`."""
     write_atomically(data / REQUEST_FILE, msgspec.json.encode(request))
 
 

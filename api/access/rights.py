@@ -1,7 +1,7 @@
-"""Rights of access keys: a key's roles give it rights, its patterns say on which queues.
+"""Authorization: a key's roles grant rights, and its patterns select the queues on which they apply.
 
-Rights are asked for twice. Every route has one (`api.routes`), which is looked at before anything is read. And
-every operation, by whichever API it comes, needs what `needs` says, for each queue that it names.
+Rights are checked twice. Each route requires one (`api.routes`), which is checked before the body is decoded. Then each
+operation, from any API, requires the rights that `needs` lists for every resource that it names.
 """
 
 from __future__ import annotations
@@ -85,16 +85,16 @@ from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches
 
 
 class Right(Enum):
-    """Something that a key may be allowed to do."""
+    """A permission that a role can grant."""
 
-    __hash__ = object.__hash__  # each is there once; that of an enumeration is its name's, in Python
+    __hash__ = object.__hash__  # members are singletons, and Enum's own hash is slow Python code
 
     OPEN = auto()
-    """Ask without any key: anybody may."""
+    """Needs no access key."""
     OBSERVE = auto()
-    """Ask the node how it and the cluster are."""
+    """Read the status of the node and the cluster."""
     LOOK = auto()
-    """See that a queue is there, with its settings and counts."""
+    """See that a queue exists, with its settings and counts."""
     READ = auto()
     """See messages and dead letters, and which consumers hold them, without leasing any."""
     READ_SCHEDULES = auto()
@@ -103,9 +103,9 @@ class Right(Enum):
     RECEIVE = auto()
     """Receive and settle messages."""
     MANAGE = auto()
-    """Make, change, purge and delete queues; change and cancel single messages."""
+    """Create, change, purge and delete queues; change and cancel single messages."""
     INSPECT = auto()
-    """Ask the node for what is costly to tell."""
+    """Request information that is expensive for the node to compute."""
     ADMINISTER = auto()
     """Change the cluster and its access keys."""
 
@@ -124,13 +124,13 @@ ROLES: dict[str, frozenset[Right]] = {
     ADMIN: _ALL,
 }
 NODE_LOCAL_RIGHTS = frozenset({Right.OBSERVE, Right.INSPECT})
-"""Rights to ask for what a node answers by itself, and also when it does not reach the cluster."""
+"""Rights for requests that a node answers alone, even when it cannot reach the cluster."""
 
 AUDITED_RIGHTS = frozenset({Right.MANAGE, Right.ADMINISTER})
-"""Rights to change more than messages that flow: what is asked for by them is in the audit log."""
+"""Rights for management changes. Requests that change something under these rights go to the audit log."""
 
 NAMED_RESOURCES = ("queue", "topic", "schedule", "producer", "consumer")
-"""Names in paths that the patterns of a key are matched with."""
+"""The path parameters that are matched against a key's patterns."""
 
 
 _BOUND = (
@@ -148,14 +148,14 @@ _O = TypeVar("_O", bound=Operation)
 
 
 class Need(NamedTuple):
-    """A right, on the queue of this name; None: on none in particular."""
+    """A required right on the resource `name`, or on no particular resource if that is None."""
 
     right: Right
     name: str | None = None
 
 
 def needs(operation: AnyOperation) -> Iterator[Need]:
-    """The rights that an operation needs. To add an operation: one line here."""
+    """Yield the rights that an operation requires. Every new operation needs a case here."""
     match operation:
         case Keyed():
             yield from needs(operation.operation)
@@ -166,28 +166,28 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.SEND, operation.queue)
         case Receive() | Ack() | Nack() | Extend():
             yield Need(Right.RECEIVE, operation.queue)
-        case Browse() | GetMessage() | FindMessages() | PreviewRedrive() | GroupDeadLetters():  # what is in messages
+        case Browse() | GetMessage() | FindMessages() | PreviewRedrive() | GroupDeadLetters():  # message contents
             yield Need(Right.READ, operation.queue)
         case SearchContent() | ListHolders():
             yield Need(Right.READ, operation.queue)
-        case SearchMessages():  # `Grant.bound` sees to it that only those are found that may be seen
+        case SearchMessages():  # `Grant.bound` restricts the results to the key's queues
             yield Need(Right.READ)
         case GetQueue() | GetHistory() | ExplainMessage() | AwaitCompletion() | GetRedrive() | ListRedrives():
             yield Need(Right.LOOK, operation.queue)
         case PutQueue():
             yield Need(Right.MANAGE, operation.queue)
             before, to = operation.instead_of, operation.settings.dead_letter_queue
-            if to is not None and (before is None or before.dead_letter_queue != to):  # it would have the cluster send
+            if to is not None and (before is None or before.dead_letter_queue != to):  # the cluster will send there
                 yield Need(Right.SEND, to)
         case DeleteQueue() | PurgeQueue() | ChangeMessage() | CancelMessage() | CancelRedrive():
             yield Need(Right.MANAGE, operation.queue)
         case RetryDeadLetter():  # `Grant.bound` restricts the destination to the key's queues
             yield Need(Right.MANAGE, operation.queue)
-        case FindStuckMessages() | FindFailingSchedules():  # the gateway's own; it filters the results by key
+        case FindStuckMessages() | FindFailingSchedules():  # submitted by the gateway, which filters the results
             yield Need(Right.ADMINISTER)
         case StartRedrive():
             yield Need(Right.MANAGE, operation.queue)
-            if operation.to:  # without, `Grant.bound` sees to it that messages go only where one may send
+            if operation.to:  # otherwise `Grant.bound` restricts the destinations to the key's queues
                 yield Need(Right.SEND, operation.to)
         case PutSchedule():
             yield Need(Right.MANAGE, operation.schedule)
@@ -196,7 +196,7 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.MANAGE, operation.schedule)
         case GetSchedule():
             yield Need(Right.READ_SCHEDULES, operation.schedule)
-        case ListSchedules():  # as of queues
+        case ListSchedules():  # `Grant.bound` restricts the results
             yield Need(Right.READ_SCHEDULES)
         case Publish():
             yield Need(Right.SEND, operation.topic)
@@ -204,14 +204,14 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.MANAGE, operation.topic)
         case PutSubscription():
             yield Need(Right.MANAGE, operation.topic)
-            yield Need(Right.SEND, operation.queue)  # where it would have the cluster send
+            yield Need(Right.SEND, operation.queue)  # the cluster will send there
             if operation.dead_letter_queue:
                 yield Need(Right.SEND, operation.dead_letter_queue)
         case GetTopic() | ListSubscriptions() | PreviewPublish() | GetRoutes():
             yield Need(Right.LOOK, operation.topic)
         case (
             ListQueues() | ListTopics() | ListRegistrations()
-        ):  # `Grant.bound` sees to it that only those are told that may be seen
+        ):  # `Grant.bound` restricts the results to the key's patterns
             yield Need(Right.LOOK)
         case GetRegistration():
             yield Need(Right.LOOK, operation.id)
@@ -225,7 +225,7 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.ADMINISTER)
         case (
             RunTimers() | Forget() | FireSchedule() | StepRedrive() | StepIndexing()
-        ):  # the leader's own, or a gateway's
+        ):  # submitted only by the leader or a gateway
             yield Need(Right.ADMINISTER)
         case _:
             assert_never(operation)
@@ -237,7 +237,7 @@ def _rights(roles: tuple[str, ...]) -> frozenset[Right]:
 
 
 class AccessKey(NamedTuple):
-    """A key that is known, with its secret."""
+    """An access key with its decrypted secret."""
 
     id: str
     secret: str
@@ -245,16 +245,16 @@ class AccessKey(NamedTuple):
     queues: tuple[str, ...]
 
     def __repr__(self) -> str:
-        """Without the secret: what is shown may be logged."""
+        """Omit the secret, because the representation may be logged."""
         return f"AccessKey({self.id}, {', '.join(self.roles)})"
 
 
 class Grant(NamedTuple):
-    """The rights of whoever asks: all that `key` allows, or everything if there is no key.
+    """A caller's rights: those of `key`, or all rights if the cluster has no keys.
 
-    error: why it may be out of date. Nothing but what this node holds itself may then be told. throttle: counts
-    requests, if quotas limit any. access_index: it holds for every request with the same head and client address, as
-    long as this entry is the last that changed keys or quotas; None: for this request alone.
+    error: why the keys may be out of date; only this node's local data may then be read. throttle: enforces rate
+    limits, if there are any. access_index: the grant is valid for every request with the same head and client address
+    while this log entry is the last change to keys or quotas. None means that it is valid only for this request.
     """
 
     key: AccessKey | None
@@ -268,41 +268,43 @@ class Grant(NamedTuple):
         return "" if self.key is None else self.key.id
 
     def sees(self, name: str) -> bool:
-        """Whether the key is for the queue of this name."""
+        """Whether the key's patterns cover the resource `name`."""
         if self.key is None or ALL_QUEUES in self.key.queues:
             return True
         return any(matches(pattern, name) for pattern in self.key.queues)
 
     def allows(self, need: Need) -> bool:
-        """Whether the key has this right there."""
+        """Whether the key has the required right on the resource."""
         if self.key is None:
             return True
         return need.right in _rights(self.key.roles) and (need.name is None or self.sees(need.name))
 
     def bound(self, operation: _O) -> _O:
-        """The operation as far as it may be done: of a list, of what would be redriven, what the patterns are for.
+        """Return the operation restricted to this key.
 
-        What counts for whoever asks says who that is.
+        Listings, searches and redrives get the key's patterns. Operations that count towards a per-key limit get its
+        id.
         """
         if self.key is None:
             return operation
         if isinstance(operation, Receive):
             return msgspec.structs.replace(operation, owner=self.key.id) if operation.filter else operation
-        if isinstance(operation, _OWNED) and ADMIN not in self.key.roles:  # an admin's count for nobody
+        # resources created by admins count towards no quota
+        if isinstance(operation, _OWNED) and ADMIN not in self.key.roles:
             return msgspec.structs.replace(operation, owner=self.key.id)
         if isinstance(operation, _BOUND) and ALL_QUEUES not in self.key.queues:
             return msgspec.structs.replace(operation, patterns=list(self.key.queues))
         return operation
 
     def excess(self, operation: Operation) -> Excess | None:
-        """Count an operation; or say why it comes too soon."""
+        """Count an operation against the rate limits, or return the limit that it exceeds."""
         if self.throttle is None:
             return None
         needed = needs(operation)  # type: ignore[arg-type]  # every operation is in the union
         return self.throttle.excess(self.owner, frozenset(need.name for need in needed if need.name))
 
     def missing(self, operation: Operation) -> Need | None:
-        """The first right that an operation needs and the key has not, or None."""
+        """Return the first right that the operation requires and the key lacks, or None."""
         if self.key is None:
             return None
         needed = needs(operation)  # type: ignore[arg-type]  # every operation is in the union

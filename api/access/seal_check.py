@@ -17,7 +17,7 @@ from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.cluster.network.wire import Notice, SelfChecks
 from trimaran.storage.records import AccessKey
 
-# Anybody may ask /readyz, so these reasons name no node and no file.
+# /readyz needs no access key, so these reasons name no node and no file.
 UNREADABLE = "its seal key is missing or unreadable, so it cannot verify access keys"
 MISMATCH = "its seal key is not the one that encrypted the access keys"
 OUTVOTED = "its seal key differs from that of the other nodes"

@@ -1,9 +1,9 @@
-"""The seal key: what access keys' secrets are sealed with, in a file of the nodes and not in their stores.
+"""The seal key, which encrypts the secrets of access keys. Every node has the same one in a file outside its store.
 
-A secret must be known to check a signature made with it, so it cannot be kept as a digest alone. Sealed, it is worth
-nothing to whoever gets hold of a store, a copy of one, or what travels between nodes. All nodes have the same seal key.
+Verifying a signature requires the secret itself, so storing a hash is not enough. An encrypted secret is useless to an
+attacker who obtains a store, a backup, or the traffic between nodes.
 
-    sealed = 1 u8 | which seal key, 4 bytes | nonce, 12 bytes | AES-256-GCM of the secret, with the access key's id
+    sealed = 0x01 | seal key fingerprint, 4 bytes | nonce, 12 bytes | AES-256-GCM of the secret, bound to the key id
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from trimaran.storage.base.private_files import write_atomically
 
 KEY_BYTES = 32
 SEAL_KEY = "seal.key"
-"""The name of the file, by default."""
-REMEDY = f"make one with `trimaran keys seal-key {SEAL_KEY}`, and restart every node with --seal-key {SEAL_KEY}"
+"""The default file name."""
+REMEDY = f"create one with `trimaran keys seal-key {SEAL_KEY}`, and restart every node with --seal-key {SEAL_KEY}"
 _FORMAT = b"\x01"
 _FINGERPRINT_BYTES, _NONCE_BYTES = 4, 12
 _log = structlog.get_logger()
 
 
 class SealError(Exception):
-    """A secret cannot be sealed or opened here; the message says why, and what to do."""
+    """This node cannot encrypt or decrypt a secret. The message gives the cause and the remedy."""
 
 
 class Sealer:
-    """Seals and opens secrets with one key."""
+    """Encrypts and decrypts secrets with one seal key."""
 
     def __init__(self, key: bytes) -> None:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # slow to import, and seldom needed
@@ -42,7 +42,7 @@ class Sealer:
         self.fingerprint = fingerprint(key)
 
     def seal(self, key_id: str, secret: str) -> bytes:
-        """The secret of this access key, sealed."""
+        """Encrypt the secret of an access key."""
         nonce = os.urandom(_NONCE_BYTES)
         return _FORMAT + self.fingerprint + nonce + self._cipher.encrypt(nonce, secret.encode(), key_id.encode())
 
@@ -51,20 +51,20 @@ class Sealer:
         return sealed.startswith(_FORMAT + self.fingerprint)
 
     def open(self, key_id: str, sealed: bytes) -> str:
-        """The secret of this access key. Raises `SealError`."""
+        """Decrypt the secret of an access key. Raises `SealError`."""
         from cryptography.exceptions import InvalidTag
 
         head = len(_FORMAT) + _FINGERPRINT_BYTES
         nonce, content = sealed[head : head + _NONCE_BYTES], sealed[head + _NONCE_BYTES :]
         if not self.has_sealed(sealed):
             raise SealError(
-                "the secret was sealed with another seal key: give this node that of the others or, if it is lost, "
+                "the secret was sealed with another seal key: copy the other nodes' seal key here or, if it is lost, "
                 "see trimaran keys reset --help"
             )
         try:
             return self._cipher.decrypt(nonce, content, key_id.encode()).decode()
         except (InvalidTag, ValueError):
-            raise SealError("the sealed secret is damaged: revoke the key and make another") from None
+            raise SealError("the sealed secret is damaged: revoke the key and create another") from None
 
 
 class SealFile:
@@ -78,7 +78,7 @@ class SealFile:
         self._seen: tuple[int, ...] | None = None
 
     def sealer(self) -> Sealer:
-        """The sealer with the file's key. Raises `SealError`."""
+        """Return a sealer for the key in the file. Raises `SealError`."""
         if self.path is None:
             raise SealError(f"this node has no seal key: {REMEDY}")
         seen = _version(self.path)
@@ -108,26 +108,26 @@ def fingerprint(key: bytes) -> bytes:
 
 
 def read(path: Path) -> bytes:
-    """The seal key in a file. Raises `SealError`."""
+    """Read the seal key from a file. Raises `SealError`."""
     try:
         key = base64.b64decode(decode_text(path.read_bytes()).strip(), validate=True)
     except FileNotFoundError:
         raise SealError(
-            f"this node has no seal key, {path}: make one with `trimaran keys seal-key {SEAL_KEY}`, and give the same "
+            f"this node has no seal key, {path}: create one with `trimaran keys seal-key {SEAL_KEY}`, and copy it "
             "to every node"
         ) from None
     except OSError as error:
         raise SealError(f"the seal key {path} cannot be read: {error.strerror}") from error
     except ValueError as error:
-        raise SealError(f"{path} is no seal key: it must be as `trimaran keys seal-key` makes it") from error
+        raise SealError(f"{path} is not a seal key: use a file created by `trimaran keys seal-key`") from error
     if len(key) != KEY_BYTES:
-        raise SealError(f"{path} is no seal key: it must be as `trimaran keys seal-key` makes it")
+        raise SealError(f"{path} is not a seal key: use a file created by `trimaran keys seal-key`")
     return key
 
 
 def make(path: Path) -> bool:
-    """Make a new seal key there, unless there is one: another would make all access keys worthless. Raises `OSError`.
+    """Create a seal key file unless it exists, and return whether it was created. Raises `OSError`.
 
-    Returns whether it was made.
+    Replacing an existing seal key would make all access keys unusable.
     """
     return write_atomically(path, base64.b64encode(secrets.token_bytes(KEY_BYTES)) + b"\n", replace=False)

@@ -1,7 +1,6 @@
-"""Sign-ins that failed: counted, told of in the log now and then, and answered ever later.
+"""Failed sign-ins are counted, logged at a limited rate, and answered with an increasing delay.
 
-Nobody is locked out: whoever comes with a good key is let in at once, whatever others have tried from the same address
-or with the same key's id.
+There is no lockout: a valid key is accepted immediately, whatever has failed from the same address or for the same id.
 """
 
 from __future__ import annotations
@@ -17,15 +16,15 @@ from trimaran.api.http.meter import METER
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
 FORGET_S = 60.0
-"""How long failures are remembered, at most."""
+"""Longest time for which failures are counted."""
 REMEMBERED_MAX = 10_000
-"""Addresses and ids that are remembered: they are for strangers to choose."""
+"""Most addresses and key ids that are tracked. Unauthenticated clients choose them, so they need a bound."""
 DELAY_STEP_S, DELAY_MAX_S = 0.02, 2.0
-"""How much later the answer is for each failure of the last minute, by the same address or key; and at most."""
+"""The delay added for each recent failure from the same address or for the same key, and the longest delay."""
 
 
 class FailedSignIns:
-    """The failures of the last minute, by address and by key."""
+    """The failed sign-ins of the last minute, by address and by key id."""
 
     def __init__(self) -> None:
         self._failures: Counter[str] = Counter()
@@ -33,7 +32,7 @@ class FailedSignIns:
         self._warning = RateLimitedWarning("sign-ins failed")
 
     async def failed(self, request: web.Request, key_id: str) -> None:
-        """Count a failed sign-in with this key. Returns when it may be answered."""
+        """Count a failed sign-in for this key id, and wait until the response may be sent."""
         address, shown = reservation_of(request).address, key_id[:40].encode(errors="replace").decode()
         request.app[METER].record_refusal("failed-sign-in")
         self._warning.warn(address=address, key=shown)

@@ -1,13 +1,13 @@
-"""AWS Signature Version 4: who signed a request, and whether they did. Pure: the time is an argument.
+"""Verifies AWS Signature Version 4. The functions are pure: the current time is an argument.
 
     canonical request = method \n path \n query \n headers \n names of signed headers \n SHA-256 of the body
     string to sign    = algorithm \n time \n scope \n SHA-256 of the canonical request
     signature         = HMAC chain from the secret over date, region, service and "aws4_request", then the string
 
-After AWS's "Create a signed AWS API request". `read` finds what a request claims, in its Authorization header or, of a
-presigned URL, in its query; `verify` proves it with the secret of the claimed key. The body's digest is always computed
-from the body that came, so an unsigned payload never passes. A session token is signed along and not looked at:
-Trimaran's keys have none.
+This follows AWS's "Create a signed AWS API request". `read` parses the signature from the Authorization header or from
+the query of a presigned URL. `verify` checks it with the secret of the claimed key. The body's hash is always computed
+from the received body, so an unsigned payload is never accepted. A session token is covered by the signature but
+otherwise ignored, because Trimaran's keys have none.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from urllib.parse import quote, unquote_plus
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW = timedelta(minutes=15)
-"""How far the signer's clock may be off: AWS's own window, and the time within which a request could be replayed."""
+"""The allowed clock skew, as at AWS. It is also the window in which a request can be replayed."""
 EXPIRES_S_MAX = 7 * 24 * 60 * 60
-"""The longest a presigned URL may be good for, as with AWS."""
+"""The longest validity of a presigned URL, as at AWS."""
 
 _STAMP = "%Y%m%dT%H%M%SZ"
 _DATE_CHARACTERS = 8
 _STAMP_SHAPE = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _MUST_BE_SIGNED = ("host", "x-amz-target")
-"""Without them a signature could be carried to another server, or to another action."""
+"""Headers that must be signed. Otherwise a signature could be reused for another server or another action."""
 _SEMANTIC_HEADER = re.compile("idempotency-key|(ce|trimaran)-.*", re.ASCII)
-"""Headers by which the native API is told what to do: whoever adds one to a signed request would change it."""
+"""Headers that affect what the native API does. Adding one to a signed request would change its meaning."""
 _PARTS = ("Credential", "Signature", "SignedHeaders")
 
 
 class SignatureError(Exception):
-    """A signature that proves nothing. `name`: by which AWS's clients know the refusal."""
+    """A malformed or wrong signature. `name` is the error code that AWS clients expect."""
 
     def __init__(self, name: str, message: str) -> None:
         super().__init__(message)
@@ -47,7 +47,7 @@ class SignatureError(Exception):
 
 
 class HttpRequest(NamedTuple):
-    """A request as it came over the wire: `target` is path and query, undecoded; header names in any case."""
+    """A request as it was received. `target` is the undecoded path and query; header names may be in any case."""
 
     method: str
     target: str
@@ -59,7 +59,7 @@ class HttpRequest(NamedTuple):
     """Paths of the same resource that the client may have signed before a proxy stripped the prefix."""
 
     def named(self) -> dict[str, list[str]]:
-        """The headers by their names in lower case, in the order in which they came."""
+        """Return each header's values in the order received, keyed by its lowercase name."""
         values: dict[str, list[str]] = {}
         for name, value in self.headers:
             values.setdefault(name.lower(), []).append(value)
@@ -67,7 +67,7 @@ class HttpRequest(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """The signature of a request, and who is said to have made it. `expires_s` is None but for a presigned URL."""
+    """A request's unverified signature and its claimed signer. `expires_s` is set only for a presigned URL."""
 
     access_key_id: str
     date: str
@@ -80,15 +80,15 @@ class Claim(NamedTuple):
 
     @property
     def scope(self) -> str:
-        """Date, region and service, which the signing key is bound to."""
+        """The date, region and service to which the signing key is bound."""
         return f"{self.date}/{self.region}/{self.service}/aws4_request"
 
 
-# --- what is claimed --------------------------------------------------------------------------------------------------
+# --- parsing ----------------------------------------------------------------------------------------------------------
 
 
 def read(request: HttpRequest) -> Claim | None:
-    """Read the request's claim, None when it is not signed at all. Raises `SignatureError`."""
+    """Parse the request's signature; return None if it is unsigned. Raises `SignatureError`."""
     headers = request.named()
     if "authorization" in headers:
         return _read_header(headers)
@@ -146,7 +146,7 @@ def _claim(credential: str, signed_headers: str, signature: str, at: datetime, e
     return Claim(access_key_id, date, region, service, signed_headers.split(";"), signature, at, expires_s)
 
 
-@lru_cache(maxsize=256)  # a second's requests have the same
+@lru_cache(maxsize=256)  # all requests signed in the same second share a timestamp
 def _at(stamp: str) -> datetime:
     try:
         if _STAMP_SHAPE.fullmatch(stamp):
@@ -161,15 +161,16 @@ def _stamp(at: datetime) -> str:
     return at.strftime(_STAMP)
 
 
-# --- whether it is true -----------------------------------------------------------------------------------------------
+# --- verification -----------------------------------------------------------------------------------------------------
 
 
 def verify(
     claim: Claim, request: HttpRequest, secret: str, service: str, now: datetime, *, native: bool = False
 ) -> None:
-    """Check the claim against the `secret` of its key, for a request to `service`, at `now`. Raises `SignatureError`.
+    """Verify the signature of a request to `service` with the key's `secret`, at time `now`. Raises `SignatureError`.
 
-    native: the path decides what is done. It is then signed as it is, and so is every header that has a say in it.
+    native: the request is for the native API, where the path selects the operation. The path is then not normalized,
+    and every header that affects the operation must be signed.
     """
     check_service(claim, service)
     _check_time(claim, now)
@@ -188,18 +189,18 @@ def verify(
 
 
 def _is_semantic(name: str, headers: Mapping[str, Sequence[str]]) -> bool:
-    """Whether the header has a say in what is done. That an event's data is of a type is kept with it."""
+    """Whether the header affects the operation. Content-Type does for a CloudEvent, which stores it."""
     return _SEMANTIC_HEADER.fullmatch(name) is not None or (name == "content-type" and "ce-specversion" in headers)
 
 
 def check_service(claim: Claim, service: str) -> None:
-    """Check that a request to `service` was signed for it. Raises `SignatureError`."""
+    """Check that the signature is scoped to `service`. Raises `SignatureError`."""
     if claim.service != service:
         raise _mismatch(f"Credential should be scoped to correct service: '{service}'.")
 
 
 def _check_time(claim: Claim, now: datetime) -> None:
-    """A claim is good from 15 minutes before it was made until 15 minutes after, or until its URL expires."""
+    """Check that `now` is within 15 minutes of the signing time. A presigned URL is valid until it expires instead."""
     stamp = _stamp(claim.at)
     if claim.at - now > SKEW:
         earliest, present = (now + SKEW).strftime(_STAMP), now.strftime(_STAMP)
@@ -218,7 +219,7 @@ def _signature(claim: Claim, canonical: str, secret: str) -> str:
     return hmac.digest(key, to_sign.encode(), "sha256").hex()
 
 
-@lru_cache(maxsize=256)  # a client's key serves it for a day
+@lru_cache(maxsize=256)  # a client uses the same signing key for a day
 def _signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     key = f"AWS4{secret}".encode()
     for part in (date, region, service, "aws4_request"):
@@ -242,7 +243,7 @@ def _canonical_requests(
 
 
 def _canonical_path(path: str) -> str:
-    """Without dot segments and empty ones, and encoded once more than it was sent: only S3 does neither."""
+    """Remove dot segments and empty segments, and encode the path a second time, as all services but S3 do."""
     if path == "/":
         return path
     kept: list[str] = []
@@ -269,7 +270,7 @@ def _encoded(text: str) -> str:
 
 
 def _pairs(query: str) -> list[tuple[str, str]]:
-    """Names and values. NB: a plus is a space, as to those who read parameters: what is signed is what is meant."""
+    """Split a query into names and values. A plus is a space, as for the handlers, so both see the same parameters."""
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     return [(_decoded(name), _decoded(value)) for name, _, value in pairs]
 

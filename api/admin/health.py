@@ -1,4 +1,4 @@
-"""Whether this node is alive, and whether it is fit to be given work."""
+"""Liveness and readiness checks, and the root page."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from trimaran.cluster.client.status import NodeStatus, Status
 
 IDENTIFY_TIMEOUT_S = 0.5
 """How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
-HIDDEN_WARNING = "Details need an access key: ask GET /v1/cluster."
+HIDDEN_WARNING = "Details need an access key: use GET /v1/cluster."
 
 
 class HealthOut(msgspec.Struct):
-    """How the node is."""
+    """The node's health."""
 
     status: str
     troubles: list[str] | UnsetType = UNSET
@@ -43,16 +43,17 @@ class HealthOut(msgspec.Struct):
 
 
 async def get_health(request: web.Request) -> web.Response:
-    """Whether this node is alive. No I/O."""
+    """Check that this node is alive. The check does no I/O."""
     return respond(request, HealthOut("alive"))
 
 
 async def get_readiness(request: web.Request) -> web.Response:
-    """Whether this node is fit for work.
+    """Check that this node is ready to serve.
 
-    It is if a leader is known, its replica has caught up, it has the cluster's seal key, and it is not stopping.
-    ?for=send: besides, its disk has room. Without room it must still be drained. ?verbose=1 tells the cluster's
-    problems as well, but of no queue, and to other machines only their codes: anybody may ask.
+    A node is ready if it knows a leader, has caught up, has the cluster's seal key, and is not stopping. With ?for=send
+    it also needs free disk space; a node without that stays ready for consumers. ?verbose=1 adds the cluster's
+    problems, except those of queues. The check needs no access key, so callers on other machines see only the problem
+    codes.
     """
     status = request.config_dict[CLIENT].status()
     troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in status.shards if shard.trouble is not None]
@@ -78,7 +79,7 @@ async def get_readiness(request: web.Request) -> web.Response:
 
 
 async def _seal_key_troubles(request: web.Request) -> list[str]:
-    """Check the seal key now. The replica's report follows only a second later, and a new node must not seem ready."""
+    """Check the seal key now. The replica's report lags by a second, in which a new node must not appear ready."""
     cache = request.config_dict[KEYS]
     try:
         async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
@@ -105,13 +106,13 @@ def _anonymous(status: Status) -> Status:
 
 
 def _without_names(found: Finding) -> Finding:
-    """Leave out the sentences of a problem: they name nodes, their addresses and files."""
-    what, remedy = "Details are not told to other machines here", "Ask GET /v1/problems with an access key."
+    """Remove a problem's description and remedy, which name nodes, addresses and files."""
+    what, remedy = "Details are hidden from callers on other machines", "Use GET /v1/problems with an access key."
     return Finding(found.code, found.severity, what, remedy, "trimaran doctor", since_ms=found.since_ms)
 
 
 async def get_root(request: web.Request) -> web.Response:
-    """Where to look. A browser is led to the console."""
+    """List the main entry points. A browser is redirected to the console."""
     if "Action" in request.query:  # only HEAD gets here, and a 200 would suggest that the AWS action was executed
         raise web.HTTPMethodNotAllowed(request.method, ["GET", "POST"])
     prefix = request.app[PUBLIC_URL].prefix
@@ -122,8 +123,8 @@ async def get_root(request: web.Request) -> web.Response:
 
 
 _PARAMETERS = [
-    in_query("verbose", {"type": "string"}, "1 tells more."),
-    in_query("for", {"enum": ["all", "send"]}, "send: whether there is room for messages, too."),
+    in_query("verbose", {"type": "string"}, "1 adds the reasons and the cluster's problems."),
+    in_query("for", {"enum": ["all", "send"]}, "send: also require disk space for more messages."),
 ]
 ROUTES = (
     Route("GET", "/", get_root, Right.OPEN, None, {200: dict[str, Any]}),

@@ -1,8 +1,8 @@
 """`GET /metrics`: the metrics of a node in Prometheus's text format. See `docs/operate/monitoring.md`.
 
-One scrape asks this node's own replica for its numbers, and reads its queues in pages: it costs no entry and no other
-node. Of `QUEUES_MAX` queues at most the numbers are told, by whoever leads. Scrapes that come together share what was
-read, and the text is put together beside the loop: it may take 0.1 s, and nobody's request waits for it.
+A scrape gets the metrics of this node's own replica and reads its queues in pages, so it writes no log entry and
+involves no other node. Only the leader exports per-queue metrics, for at most `QUEUES_MAX` queues. Concurrent scrapes
+share one result. Rendering may take 0.1 s, so it runs in a thread and delays no other request.
 """
 
 from __future__ import annotations
@@ -40,22 +40,22 @@ from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 from trimaran.storage.records import Counts
 
 QUEUES_MAX = 500
-"""Queues that have numbers of their own: the first by name. More would make a scrape, and what stores it, too large."""
+"""Most queues with per-queue metrics, the first by name. More would make scrapes and their storage too large."""
 PAGE = 100
-"""Queues that are read at a time: the replica goes on to serve between two pages."""
+"""Queues read per query. The replica serves other requests between pages."""
 FRESH_S = 1.0
-"""So long the same text is answered again: scraping more often costs nothing."""
+"""How long a rendered result is cached, so that frequent scrapes cost nothing."""
 TIMEOUT_MS = 2000
-"""How long a replica may take to tell its numbers: an answer that says that it is silent says more than none."""
+"""Timeout for the replica's metrics. A scrape that reports the replica as down is more useful than a failed one."""
 
 REPORT_INTERVAL_S = 5.0
-"""How old the numbers of the gateways that were not asked may be."""
+"""How often each gateway reports its metrics to the replica, and so the greatest age of other gateways' metrics."""
 
 _EDGES = [*(repr(bound) for bound in LATENCY_S), "+Inf"]
 
 
 class Scrape:
-    """Everything that one answer tells."""
+    """The data for one scrape."""
 
     def __init__(
         self,
@@ -67,17 +67,17 @@ class Scrape:
         now_ms: int,
         problems: Problems,
     ) -> None:
-        """`shard` is None when the replica did not answer. `now_ms`: the time to which ages are told."""
+        """`shard` is None if the replica did not respond. `now_ms` is the time against which ages are computed."""
         self.node, self.status, self.shard, self.gateways = node, status, shard, gateways
         self.queues, self.now_ms, self.problems = queues, now_ms, problems
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics, by families."""
+        """Yield all metric families."""
         named = {"node": self.node, "cluster": self.status.cluster, "version": __version__}
-        yield _gauge("trimaran_info", "What runs here.", named)
-        yield _gauge("trimaran_replica_up", "1: the node's replica answers.", value=self.shard is not None)
+        yield _gauge("trimaran_info", "The node's name, cluster and version.", named)
+        yield _gauge("trimaran_replica_up", "1 if the node's replica responds.", value=self.shard is not None)
         yield from self._cluster()
-        problems = _family("trimaran_problems", "What GET /v1/problems tells, by kind.", "code", "severity")
+        problems = _family("trimaran_problems", "Problems reported by GET /v1/problems.", "code", "severity")
         for (code, severity), count in self.problems.counts.items():
             problems.add_metric([code, severity], count)
         yield problems
@@ -91,13 +91,13 @@ class Scrape:
 
     def _cluster(self) -> Iterator[Metric]:
         shard = self.status.shards[0]
-        yield _gauge("trimaran_ready", "1: this node is fit for work.", value=shard.trouble is None)
-        yield _gauge("trimaran_has_leader", "1: this node knows a leader.", value=shard.leader is not None)
-        yield _gauge("trimaran_leader", "1: this node's replica leads.", value=shard.leader == self.node)
+        yield _gauge("trimaran_ready", "1 if this node is ready to serve.", value=shard.trouble is None)
+        yield _gauge("trimaran_has_leader", "1 if this node knows a leader.", value=shard.leader is not None)
+        yield _gauge("trimaran_leader", "1 if this node is the leader.", value=shard.leader == self.node)
         yield _gauge("trimaran_level", "The cluster's level. Finishing an upgrade raises it.", value=self.status.level)
         yield _gauge("trimaran_term", "The Raft term.", value=shard.term)
-        yield _gauge("trimaran_commit_index", "The last entry known to be committed.", value=shard.commit_index)
-        yield _gauge("trimaran_applied_index", "The last entry applied here.", value=shard.applied_index)
+        yield _gauge("trimaran_commit_index", "Index of the last committed entry.", value=shard.commit_index)
+        yield _gauge("trimaran_applied_index", "Index of the last applied entry.", value=shard.applied_index)
 
     def _store(self, shard: ShardMetrics) -> Iterator[Metric]:
         yield _gauge("trimaran_store_bytes", "Size of the store's files.", value=shard.store_bytes)
@@ -111,28 +111,28 @@ class Scrape:
         moved = _counter("trimaran_log_moved_bytes", "Bytes that compaction has copied out of mostly dead files.")
         moved.add_metric([], shard.moved_bytes)
         yield moved
-        yield _gauge("trimaran_log_living_bytes", "How much of the log is needed, at most.", value=shard.living_bytes)
-        yield _gauge("trimaran_log_damaged_entries", "Entries that wait to be mended.", value=shard.damaged_entries)
-        yield _histogram("trimaran_save_seconds", "Saves of the queues' state.", (), [((), shard.replica.saves)])
-        yield _gauge("trimaran_room_bytes", "How much more fits into the store.", value=shard.room_bytes)
+        yield _gauge("trimaran_log_living_bytes", "Upper bound of live bytes in the log.", value=shard.living_bytes)
+        yield _gauge("trimaran_log_damaged_entries", "Damaged entries awaiting repair.", value=shard.damaged_entries)
+        yield _histogram("trimaran_save_seconds", "Duration of checkpoints.", (), [((), shard.replica.saves)])
+        yield _gauge("trimaran_room_bytes", "Free space left for the store.", value=shard.room_bytes)
 
     def _shard(self, shard: ShardMetrics) -> Iterator[Metric]:
         yield _gauge("trimaran_role", "1 for the replica's role.", {"role": shard.role})
-        steps = _counter("trimaran_elections", "Steps of elections by this replica.", "step")
+        steps = _counter("trimaran_elections", "Pre-votes (asked), candidacies and wins of this replica.", "step")
         for step in ("asked", "campaigned", "won"):
             steps.add_metric([step], shard.replica.elections.get(step, 0))
         yield steps
-        handovers = _counter("trimaran_handovers", "Times that this replica began to hand over.", "cause")
+        handovers = _counter("trimaran_handovers", "Leadership handovers started by this replica.", "cause")
         for cause in get_args(Cause):
             handovers.add_metric([cause], shard.replica.handovers.get(cause, 0))
         yield handovers
         yield _gauge("trimaran_first_index", "The first entry that can be sent to a peer.", value=shard.first_index)
-        yield _gauge("trimaran_last_index", "The last entry of the journal.", value=shard.last_index)
+        yield _gauge("trimaran_last_index", "Index of the last entry in the log.", value=shard.last_index)
         yield from self._store(shard)
-        yield _gauge("trimaran_snapshot_failing", "1: a copy could not be had.", value=shard.taking_trouble)
-        connected = _family("trimaran_peer_connected", "1: the member is reached.", "peer")
-        behind = _family("trimaran_peer_behind_entries", "Entries that it lacks, as the leader knows.", "peer")
-        copied = _family("trimaran_peer_copy_ratio", "How much of a copy it has, while it gets one.", "peer")
+        yield _gauge("trimaran_snapshot_failing", "1 if fetching a snapshot fails.", value=shard.taking_trouble)
+        connected = _family("trimaran_peer_connected", "1 if the peer is connected.", "peer")
+        behind = _family("trimaran_peer_behind_entries", "Entries by which the peer trails the leader.", "peer")
+        copied = _family("trimaran_peer_copy_ratio", "Progress of the peer's snapshot transfer.", "peer")
         for name, peer in sorted(shard.peers.items()):
             connected.add_metric([name], peer.connected)
             # A new leader assumes index 0 for a peer that it has never reached.
@@ -141,24 +141,26 @@ class Scrape:
             if peer.copy_percent is not None and shard.role == "leader":
                 copied.add_metric([name], peer.copy_percent / 100)
         yield from (connected, behind, copied)
-        yield _histogram("trimaran_commit_seconds", "Commits with fsync.", (), [((), shard.replica.commits)])
+        yield _histogram(
+            "trimaran_commit_seconds", "Duration of commits with fsync.", (), [((), shard.replica.commits)]
+        )
         yield _histogram(
             "trimaran_replication_seconds",
-            "From when the leader proposed an entry to when it was applied.",
+            "Time from the leader's proposal of an entry until it is applied.",
             (),
             [((), shard.replica.replications)],
         )
-        operations = _counter("trimaran_operations", "Operations that this replica led through the log.")
+        operations = _counter("trimaran_operations", "Operations that this replica replicated as leader.")
         operations.add_metric([], shard.replica.operations)
         yield operations
-        yield _gauge("trimaran_waiting_receives", "Receives that wait for messages here.", value=shard.waiting_receives)
+        yield _gauge("trimaran_waiting_receives", "Long polls waiting on this replica.", value=shard.waiting_receives)
         yield _gauge("trimaran_gateways_connected", "Gateways connected to the replica.", value=shard.gateways)
-        refused = _counter("trimaran_raft_connections_refused", "Connections turned away at the raft port.")
+        refused = _counter("trimaran_raft_connections_refused", "Connections refused at the Raft port.")
         refused.add_metric([], shard.refused)
         yield refused
         yield _gauge("trimaran_cluster_time_seconds", "The cluster's time.", value=shard.clock_ms / 1000)
-        yield _gauge("trimaran_queues", "How many queues there are.", value=shard.queues)
-        given_up = _counter("trimaran_given_up", "Messages given up, in all queues.")
+        yield _gauge("trimaran_queues", "Number of queues.", value=shard.queues)
+        given_up = _counter("trimaran_given_up", "Messages dead-lettered in all queues.")
         given_up.add_metric([], shard.given_up)
         yield given_up
 
@@ -167,19 +169,19 @@ class Scrape:
         if self.shard is not None:
             processes["shard-0"] = self.shard.process
         memory = _family("trimaran_process_resident_bytes", "Resident memory.", "process")
-        cpu = _counter("trimaran_process_cpu_seconds", "Processor time.", "process")
+        cpu = _counter("trimaran_process_cpu_seconds", "CPU time.", "process")
         for name, process in processes.items():
             memory.add_metric([name], process.resident_bytes)
             cpu.add_metric([name], process.cpu_s)
         yield from (memory, cpu)
         lags = [((name,), process.loop_lag) for name, process in processes.items()]
-        yield _histogram("trimaran_event_loop_lag_seconds", "How late the event loop came.", ("process",), lags)
+        yield _histogram("trimaran_event_loop_lag_seconds", "Event loop lag.", ("process",), lags)
 
     def _requests(self) -> Iterator[Metric]:
-        requests = _counter("trimaran_http_requests", "Requests answered.", "gateway", "route", "status")
-        refusals = _counter("trimaran_http_refusals", "Refusals by kind of problem.", "gateway", "problem")
+        requests = _counter("trimaran_http_requests", "HTTP requests.", "gateway", "route", "status")
+        refusals = _counter("trimaran_http_refusals", "Refusals by problem type.", "gateway", "problem")
         connections = _family("trimaran_http_connections", "Client connections.", "gateway")
-        waiting = _family("trimaran_operations_waiting", "Operations under way.", "gateway")
+        waiting = _family("trimaran_operations_waiting", "Operations in flight.", "gateway")
         durations: list[tuple[tuple[str, ...], Histogram]] = []
         for name, own in sorted(self.gateways.items()):
             for route, statuses in own.requests.items():
@@ -193,7 +195,7 @@ class Scrape:
         yield from (requests, refusals, connections, waiting)
         yield _histogram(
             "trimaran_http_request_seconds",
-            "How long requests took, waiting included.",
+            "Duration of HTTP requests, including the wait of long polls.",
             ("gateway", "route"),
             durations,
         )
@@ -203,23 +205,23 @@ class Scrape:
         if own is None:
             return
         for name, help_, value in (
-            ("trimaran_scrub_passes", "Whole passes of the scrub.", own.passes),
-            ("trimaran_scrub_bytes", "Bytes read again.", own.bytes),
-            ("trimaran_scrub_damages", "How often this node found itself damaged.", own.damages),
-            ("trimaran_scrub_repairs", "How often it was repaired.", own.repairs),
+            ("trimaran_scrub_passes", "Completed scrub passes.", own.passes),
+            ("trimaran_scrub_bytes", "Bytes verified by the scrub.", own.bytes),
+            ("trimaran_scrub_damages", "Times that this node detected damage in its store.", own.damages),
+            ("trimaran_scrub_repairs", "Times that this node's store was repaired.", own.repairs),
         ):
             counter = _counter(name, help_)
             counter.add_metric([], value)
             yield counter
-        yield _gauge("trimaran_scrub_ended_seconds", "When the last pass ended.", value=own.ended_ms / 1000)
+        yield _gauge("trimaran_scrub_ended_seconds", "End time of the last scrub pass.", value=own.ended_ms / 1000)
         yield _gauge("trimaran_scrub_ailing_nodes", "Nodes known to be damaged.", value=len(own.ailing))
-        yield _gauge("trimaran_scrub_disagreement", "1: nodes differ.", value=own.disagreement is not None)
+        yield _gauge("trimaran_scrub_disagreement", "1 if replicas' states differ.", value=own.disagreement is not None)
 
     def _queues(self) -> Iterator[Metric]:
         messages = _family("trimaran_queue_messages", "Messages by state.", "queue", "state")
-        sizes = _family("trimaran_queue_bytes", "Bytes of its messages.", "queue")
-        ages = _family("trimaran_queue_oldest_seconds", "How long its oldest ready message waits.", "queue")
-        events = _counter("trimaran_queue_events", "What has happened to its messages.", "queue", "event")
+        sizes = _family("trimaran_queue_bytes", "Size of the queue's messages.", "queue")
+        ages = _family("trimaran_queue_oldest_seconds", "Age of the oldest ready message.", "queue")
+        events = _counter("trimaran_queue_events", "Message events in the queue.", "queue", "event")
         for queue in self.queues:
             for state in ("ready", "leased", "delayed", "dead"):
                 messages.add_metric([queue.queue, state], getattr(queue, state))
@@ -229,7 +231,7 @@ class Scrape:
                 events.add_metric([queue.queue, event], getattr(queue.counts, event))
         yield from (messages, sizes, ages, events)
         yield from self._dead_letter_queues()
-        yield _gauge("trimaran_queues_told", "Queues that have numbers of their own here.", value=len(self.queues))
+        yield _gauge("trimaran_queues_told", "Queues exported with per-queue metrics.", value=len(self.queues))
 
     def _dead_letter_queues(self) -> Iterator[Metric]:
         targets = _family("trimaran_queue_dead_letter_target", "1 for a queue's dead-letter queue.", "queue", "target")
@@ -294,14 +296,14 @@ class _Once(Collector):
 
 
 def render(scrape: Scrape) -> bytes:
-    """The text."""
+    """Render a scrape in the text format."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Once(scrape))
     return generate_latest(registry)
 
 
 class Cache:
-    """The last text, for those who may see the same queues. One scrape at a time."""
+    """The last rendered metrics, shared by callers with the same queue patterns. `lock` serializes scrapes."""
 
     def __init__(self) -> None:
         self.lock = asyncio.Lock()
@@ -310,17 +312,17 @@ class Cache:
         self._read_s = 0.0
 
     def get(self, patterns: list[str]) -> bytes | None:
-        """The text, if it was read a moment ago."""
+        """Return the cached metrics for these queue patterns, if they are fresh."""
         is_fresh = patterns == self._patterns and time.monotonic() - self._read_s < FRESH_S
         return self._text if is_fresh else None
 
     def put(self, patterns: list[str], text: bytes) -> None:
-        """Keep a text that was read now."""
+        """Cache the rendered metrics for these queue patterns."""
         self._patterns, self._text, self._read_s = patterns, text, time.monotonic()
 
 
 async def report_periodically(client: ClusterClient, meter: Meter) -> None:
-    """Tell the node's replica this gateway's numbers, again and again, for when another gateway is asked."""
+    """Report this gateway's metrics to the replica periodically, so that a scrape of another gateway includes them."""
     while True:
         with suppress(ClusterError):
             await client.metrics(meter.name, meter.read(client.in_flight), timeout_ms=TIMEOUT_MS)
@@ -331,7 +333,7 @@ CACHE = web.AppKey("metrics_cache", Cache)
 
 
 async def get_metrics(request: web.Request) -> web.Response:
-    """Read what is measured on this node, in Prometheus's text format."""
+    """Get this node's metrics in Prometheus's text format."""
     app = request.config_dict
     cache, patterns = app[CACHE], authorize(request, ListQueues(), local=True).patterns
     async with cache.lock:

@@ -1,4 +1,4 @@
-"""Finishing an upgrade by raising the level, and replacing the states of replicas that have diverged."""
+"""Routes that finish an upgrade by raising the level, and that resync replicas whose states have diverged."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def raise_level(request: web.Request) -> web.Response:
         raise out_of_range("$.level", LEVEL_MIN, LEVEL_NUMBER_MAX)
 
     def as_problem(refusal: Refused) -> Problem:
-        if refusal.code == UPGRADE_NOT_FINISHED:  # the leader's release cannot even decode the request
+        if refusal.code == UPGRADE_NOT_FINISHED:  # the leader's release cannot decode the request
             return _not_ready(client.status(), wanted)
         return refused(refusal)
 

@@ -1,1 +1,1 @@
-"""HTTP below every API: connections, requests, errors, limits of memory."""
+"""The HTTP layer under every API: connections, request parsing, errors and memory limits."""

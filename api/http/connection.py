@@ -36,16 +36,20 @@ check_private_names()
 _log = structlog.get_logger()
 _Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 HEAD_BYTES_MAX = 16 * 1024
-"""All of a request's head, as Node.js has it: some hundred connections may each be sending one, and none is counted."""
+"""Size limit of a request head, as in Node.js. Heads are outside the memory budget, and hundreds may arrive
+together.
+"""
 CLOSE_DELAY_S = 1.0
-"""How long somebody has to hear why the connection ends."""
+"""How long a client has to read the error response before its connection is dropped."""
 KERNEL_BYTES = 64 * 1024
-"""Of an answer that is not read, the kernel keeps this much and what is on its way; it would take megabytes."""
+"""Most unsent bytes that the kernel buffers for a connection. By default it would buffer megabytes."""
 _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
-"""Linux's number for that limit. A Python that was built to run on old systems too, as conda's is, lacks the name."""
+"""The socket option for that limit. Python builds for old systems, such as conda's, lack the constant."""
 LARGE_READ_BYTES, LARGE_TLS_BUFFERS_MAX = 32 * 1024, 256
-"""Over TLS, a connection on which so much came at once keeps up to 600 KiB of buffers until it ends. So many may be
-kept at a time, which is 150 MiB at worst; more end with their answer, and their clients make new ones."""
+"""After one read of `LARGE_READ_BYTES`, a TLS connection keeps up to 600 KiB of buffers until it closes. At most
+`LARGE_TLS_BUFFERS_MAX` such connections (150 MiB) stay open. Others close after their response, and the clients
+reconnect.
+"""
 
 
 class Connection(RequestHandler):
@@ -76,40 +80,41 @@ class Connection(RequestHandler):
         self._head_timeout_s = server.settings.header_timeout_ms / 1000
         self._write_timeout_s = server.settings.body_timeout_ms / 1000
         self._last_data = self._pending_data = b""
-        """The latest data, if it may be a whole request; and what has come while one is on the hot path."""
+        """The last data received, if it may be a whole request; and the data that arrived during a hot-path request."""
         self._is_parser_idle = True
-        """All that the parser got is known to be answered: only then may it be passed by. aiohttp itself is idle a pass
-        later, and by then a quick client has asked again."""
+        """Whether all data given to the parser has been responded to, so that the parser may be bypassed. aiohttp
+        itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
+        """
         self._hot_task: asyncio.Task[None] | None = None
         self._head_timer: asyncio.TimerHandle | None = None
         self._write_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Refuse what is too much; give the first head its time."""
+        """Refuse the connection if it exceeds a limit. Otherwise start the deadline for its first request head."""
         peername = transport.get_extra_info("peername")
         self._remote = str(peername[0]) if isinstance(peername, tuple) else ""
         address = _address(peername)
         problem = self._server.admit(address)
         if problem is not None:
-            stream = cast(asyncio.Transport, transport)  # uvloop's is one without saying so
+            stream = cast(asyncio.Transport, transport)  # uvloop's transport does not inherit from it
             stream.write(_raw(problem))
             stream.close()
             return
         self._address, self.reservation = address, Reservation(self._server.budget, address)
         super().connection_made(transport)
         self._encrypted = transport.get_extra_info("sslcontext") is not None
-        # Both options are Linux's. On macOS this server runs only in `trimaran.testing`.
+        # Both options exist only on Linux. On macOS this server runs only in `trimaran.testing`.
         if sys.platform == "linux" and (connection := transport.get_extra_info("socket")) is not None:
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
-            # A small rest that is not read pauses no writing, and closing would wait for it for ever.
+            # A small unread remainder does not pause writing, and closing the connection would wait for it forever.
             unread_ms = min(self._server.settings.body_timeout_ms, 2**31 - 1)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unread_ms)
         self._server.clients.add(self)
         self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
 
     def data_received(self, data: bytes) -> None:
-        """A head has its time from its first byte on, however slowly the others trickle in."""
-        if not data:  # aiohttp asks itself whether there is more
+        """Pass data to the hot path or the parser. A head's deadline starts at its first byte and is never extended."""
+        if not data:  # aiohttp calls this to resume parsing
             super().data_received(data)
             return
         self._received_s = self._loop.time()
@@ -168,26 +173,26 @@ class Connection(RequestHandler):
         self._server.drain.interrupt(self._hot_task or self._handler_task)
 
     def _buffer_pending(self, data: bytes) -> None:
-        """Keep what comes behind a request on the hot path, until that is answered."""
+        """Buffer the data that follows a hot-path request until its response has been sent."""
         self._pending_data += data
         if len(self._pending_data) <= UNCOUNTED_BYTES:
-            return  # only by reading on is it noticed that a client has gone
+            return  # keep reading, or a disconnect would go unnoticed
         transport = cast(asyncio.Transport, self.transport)
         if self._reserve_unread(len(self._pending_data)):
             transport.pause_reading()
-        else:  # a refusal would pass for the answer to the request under way, which may take effect
+        else:  # the client would mistake an error for the response to the in-flight request, which may take effect
             self._server.meter.record_refusal(self.reservation.refusal().slug)
             transport.abort()
 
     def _reserve_unread(self, size: int) -> bool:
-        """Count so many bytes as unread from now on, if there is room for them."""
+        """Change this connection's reservation for unread data to `size` bytes. Returns whether that succeeded."""
         is_reserved = self._server.budget.unread.swap(self._address or "", self._unread_bytes, size)
         if is_reserved:
             self._unread_bytes = size
         return is_reserved
 
     async def _take_shortcut(self, shortcut: Shortcut, key: str, body: bytes) -> None:
-        """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all others."""
+        """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all other requests."""
         server, started_s, status = self._server, time.monotonic(), ABANDONED
         self._request_in_progress = True
         try:
@@ -210,21 +215,23 @@ class Connection(RequestHandler):
                 self.transport.write(raw_response(shortcut, encoded))
                 self.reservation.end()
         except asyncio.CancelledError:
-            pass  # the connection is lost. A task that kept the error would be a circle with it
-        except Exception as error:  # one that ended the task would end the gateway
-            _log.error("an answer could not be sent", exc_info=error)
+            pass  # the connection is lost; a task that stored the error would form a reference cycle with it
+        except Exception as error:  # an unhandled exception in a task would terminate the gateway
+            _log.error("failed to send a response", exc_info=error)
             self.force_close()
         finally:
             server.meter.record_request(shortcut.route, status, time.monotonic() - started_s)
             self._leave_hot_path()
 
     def _refuse(self, problem: Problem) -> web.Response:
-        """Count a refusal, and make its answer. NB: a frame that caught the problem and kept it would be a circle."""
+        """Count a refusal and return its response. Callers must not keep the problem: that would form a reference
+        cycle.
+        """
         self._server.meter.record_refusal(problem.slug)
         return problem.response()
 
     async def _respond(self, shortcut: Shortcut, response: web.Response) -> None:
-        """Have aiohttp send an answer that is not small and plain."""
+        """Send an error, a large response or a closing response through aiohttp."""
         if self._request_factory is None or self._hot_task is None:  # the connection is lost
             return
         writer = StreamWriter(self, self._loop)
@@ -234,7 +241,7 @@ class Connection(RequestHandler):
             self.force_close()
 
     def _leave_hot_path(self) -> None:
-        """Do what aiohttp does after a request, and go on with what has come meanwhile."""
+        """Do aiohttp's bookkeeping for a finished request, and process the data that has arrived meanwhile."""
         self._hot_task, self._request_in_progress = None, False
         if self._handler_waiter is not None and not self._handler_waiter.done():
             self._handler_waiter.set_result(None)
@@ -256,22 +263,27 @@ class Connection(RequestHandler):
         super()._process_keepalive()
 
     def _check_buffered(self, latest: int) -> None:
-        """Much has come since it was last looked at: drop the connection if it is more than there is room for."""
+        """Check the buffered data against the head limit or the memory budget, and drop the connection if it is too
+        much.
+        """
         if self._head_timer is not None:
             if self._unchecked_bytes > HEAD_BYTES_MAX:
                 remedy = "Send fewer and shorter headers."
-                self._drop(invalid("$", f"a head has at most {HEAD_BYTES_MAX} bytes", remedy, HEAD_BYTES_MAX, 431))
+                self._drop(
+                    invalid("$", f"the request head exceeds {HEAD_BYTES_MAX} bytes", remedy, HEAD_BYTES_MAX, 431)
+                )
             return
         self._unchecked_bytes = 0
         bodies = [payload for _, payload in self._messages]
-        if self._current_request is not None and not self.reservation.size:  # else there is room for all of it
+        # otherwise its whole body is reserved already
+        if self._current_request is not None and not self.reservation.size:
             bodies.append(self._current_request.content)
         unread = sum(getattr(body, "_size", 0) for body in bodies) + (latest if self._buffer_paused else 0)
         if not self._reserve_unread(unread):
             self._drop(self.reservation.refusal())
 
     def _drop(self, problem: Problem) -> None:
-        """End the connection with this as its last word. What still comes is forgotten, so that the word arrives."""
+        """Send an error response and close the connection. Further input is discarded, so that the response arrives."""
         self._server.meter.record_refusal(problem.slug)
         self._messages.clear()
         if self.transport is not None:
@@ -280,16 +292,16 @@ class Connection(RequestHandler):
                 self.transport.write_eof()
             else:
                 self._loop.call_later(CLOSE_DELAY_S, self.transport.abort)
-                self.transport.close()  # TLS goes on until the other end has read it all
+                self.transport.close()  # TLS stays open until the client has read everything
         self._force_close = True
         self._loop.call_later(CLOSE_DELAY_S, self.force_close)
 
     async def _handle_request(
         self, request: web.BaseRequest, start_time: float | None, request_handler: _Handler
     ) -> tuple[web.StreamResponse, bool]:
-        """A target ends with its query: a fragment is the browser's own affair, and no client sends it.
+        """Handle a request, unless its target has a fragment.
 
-        What stands before it would be served, and what comes after it might have been signed.
+        No legitimate client sends one. The part before the # would be served, while the signature might cover the rest.
         """
         handler = _refuse_fragment if "#" in request.raw_path else request_handler
         self._handler_task = asyncio.current_task()
@@ -304,7 +316,9 @@ class Connection(RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Make problem documents of aiohttp's own refusals. A gateway that stops says so with every answer."""
+        """Send a response. aiohttp's own errors become problem documents. During shutdown, the connection then
+        closes.
+        """
         if resp.status >= 400 and isinstance(resp, web.HTTPException):
             resp = from_http_exception(resp)
         body = resp.body if isinstance(resp, web.Response) and request.method != "HEAD" else None
@@ -333,25 +347,25 @@ class Connection(RequestHandler):
         return result
 
     def pause_writing(self) -> None:
-        """The client reads no more: what it leaves unread is dropped after a body's time."""
+        """The client has stopped reading: abort the connection unless it resumes within the body timeout."""
         super().pause_writing()
         assert self.transport is not None
         self._write_timer = self._loop.call_later(self._write_timeout_s, self.transport.abort)
 
     def resume_writing(self) -> None:
-        """The client reads on."""
+        """The client is reading again: cancel that deadline."""
         super().resume_writing()
         _cancel(self._write_timer)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """The timers have nothing left to guard."""
+        """Cancel the timers and the hot-path request, and release the connection's reservations."""
         _cancel(self._head_timer)
         _cancel(self._write_timer)
         if self._hot_task is not None:
             self._hot_task.cancel()
             self._hot_task = None
         super().connection_lost(exc)
-        self._messages.clear()  # they know this connection: as a circle, all would wait for the garbage collector
+        self._messages.clear()  # they refer to this connection, and only the garbage collector would free the cycle
         self._body = EMPTY_PAYLOAD
         self._last_data = self._pending_data = b""
         if self._address is not None:
@@ -366,27 +380,27 @@ class Connection(RequestHandler):
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
-        """Answer what is not HTTP, or what failed outside every handler, without saying back what came in."""
+        """Respond to malformed HTTP, or to a failure outside all handlers, without echoing the request."""
         if status >= 500:
             _log.error("a request failed unexpectedly", exc_info=exc)
-        title = "The node made a mistake" if status >= 500 else "This is not an HTTP request that can be served"
-        remedy = "Report it: the log says more." if status >= 500 else "Send HTTP/1.1 with short lines and headers."
+        title = "Internal server error" if status >= 500 else "The request is not valid HTTP"
+        remedy = "Report it with the node's log." if status >= 500 else "Send HTTP/1.1 with short lines and headers."
         response = Problem(status, "http", title, f"{title}.", remedy=remedy).response()
         response.force_close()
         return response
 
 
 def _must_be_sent(request: web.BaseRequest) -> bool:
-    """Whether an answer is sent though there is no room: it may tell of a change, or is the metrics that say so."""
+    """Whether to send a response despite an exhausted budget: it may confirm a change, or it carries the metrics."""
     return request.method not in READ_METHODS or "Action" in request.query or request.path == "/metrics"
 
 
 async def _refuse_fragment(_: web.BaseRequest) -> web.StreamResponse:
-    return invalid("target", "there is a # in it", "Send it as %23, or leave it out.").response()
+    return invalid("target", "it contains a #", "Encode it as %23, or remove it.").response()
 
 
 def _address(peername: object) -> str:
-    """The address that is counted: of IPv6 its first half, since one client has all of the second."""
+    """Return the address that limits apply to. For IPv6 that is the /64 network, which one client usually owns."""
     if not isinstance(peername, tuple):
         return ""
     address = ipaddress.ip_address(str(peername[0]).partition("%")[0])
@@ -398,7 +412,7 @@ def _address(peername: object) -> str:
 
 
 def _raw(problem: Problem) -> bytes:
-    """The answer to a request that was not read, after which the connection closes."""
+    """Return the raw response to a request that was not parsed. The connection closes after it."""
     body = msgspec.json.encode(problem.document)
     lines = (
         f"HTTP/1.1 {problem.status} {HTTPStatus(problem.status).phrase}",

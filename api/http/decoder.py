@@ -1,11 +1,12 @@
-"""Reading what is large in a process beside the gateway's loop, in which nobody else would be served meanwhile.
+"""Decodes large request bodies in a separate process, so that they do not block the gateway's event loop.
 
-What a body costs to decode depends on how many values are in it, and a decoder cannot be interrupted. So what may have
-many is decoded by a process of its own, `api.http.decoder_process`, checked there, and comes back in a form that costs
-little: texts and bytes are copied as they are. A party waits for its own bodies, and for one of each other party.
+The cost of decoding depends on the number of values in a body, and a decoder cannot be interrupted. A body that may
+have many values is therefore decoded and validated by `api.http.decoder_process`. The result comes back as msgpack,
+which is cheap to decode because strings and bytes are copied unchanged. Accounts take turns: a request waits for the
+earlier bodies of its own account, and for at most one body of each other account.
 
-    to the process    two lengths; a function's name and its other arguments; the data that it reads
-    and back          two lengths; the name of an error, or nothing; what the error is made of, or the result
+    call    two lengths; the function's name and its other arguments; the data to decode
+    result  two lengths; the name of an error, or nothing; the error's arguments, or the result
 """
 
 from __future__ import annotations
@@ -28,27 +29,29 @@ from trimaran.cluster.runtime.process import python
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 INLINE_BYTES = 128 * 1024
-"""Up to so much is decoded at once, whatever it is: 30 ms at worst."""
+"""Bodies up to this size are always decoded on the event loop, which takes at most 30 ms."""
 PLAIN_BYTES = 4 * 1024 * 1024
-"""JSON up to this size as well, if it has few values: its text takes some ms for each MiB."""
+"""JSON up to this size is decoded on the event loop if it has few values. Strings take a few ms per MiB."""
 VALUES_MAX = 40_000
-"""Values of JSON, counted by the comma or the opening bracket before each."""
+"""Most values in JSON that is decoded on the event loop, counted by the comma or bracket before each."""
 _OTHER_BYTES = bytes(set(range(256)) - set(b",[{"))
 OUTLINE_BYTES = 1280 * 1024
-"""A batch in msgpack up to this size as well, if it is mostly bodies. To find that out takes 15 ms at worst."""
+"""A msgpack batch up to this size is decoded on the event loop if it consists mostly of message bodies. Checking that
+takes at most 15 ms.
+"""
 _STRINGS = frozenset(b"\xc4\xc5\xc6\xd9\xda\xdb")
-"""First bytes of msgpack's bin and str, but for the shortest texts."""
+"""The first bytes of msgpack's bin and str types, except fixstr."""
 
 LENGTHS = struct.Struct(">QQ")
 _T = TypeVar("_T")
 
 
 class Refusal(Exception):
-    """A refusal in the words of another API, which can be carried back from the process."""
+    """Base class for the errors of other APIs that can be passed back from the decoder process."""
 
     @property
     def arguments(self) -> tuple[object, ...]:
-        """Arguments from which its class makes it again."""
+        """The constructor arguments that recreate this error."""
         return self.args
 
 
@@ -57,7 +60,7 @@ class _Message(msgspec.Struct, gc=False):
 
 
 class _Batch(msgspec.Struct):
-    """The outline of a batch. All else is skipped, which makes no objects."""
+    """The outline of a batch. The decoder skips all other fields without creating objects."""
 
     messages: Annotated[list[_Message], msgspec.Meta(max_length=BATCH_MESSAGES_MAX)]
 
@@ -66,7 +69,7 @@ _outline = msgspec.msgpack.Decoder(_Batch).decode
 
 
 def is_slow_to_decode(data: bytes, *, in_json: bool) -> bool:
-    """Whether decoding this may take longer than others can wait."""
+    """Whether decoding `data` could block the event loop for too long."""
     if len(data) <= INLINE_BYTES:
         return False
     if in_json:
@@ -75,7 +78,7 @@ def is_slow_to_decode(data: bytes, *, in_json: bool) -> bool:
 
 
 def _body_bytes(packed: bytes) -> int:
-    """Count the bytes of a batch in msgpack that are bodies of messages: each is one value, however long."""
+    """Count the bytes of a msgpack batch that are message bodies. Each body is one value, however long it is."""
     try:
         messages = _outline(packed).messages
     except (msgspec.DecodeError, RecursionError):
@@ -84,7 +87,7 @@ def _body_bytes(packed: bytes) -> int:
 
 
 class DecoderProcess:
-    """The process. It begins with the first work, and anew if it has ended."""
+    """The handle of the decoder process, which starts on first use and restarts after it has exited."""
 
     def __init__(self) -> None:
         self._process: asyncio.subprocess.Process | None = None
@@ -94,14 +97,14 @@ class DecoderProcess:
     async def read(
         self, request: web.Request, kind: type[_T], function: Callable[..., Any], data: bytes, *extra: str
     ) -> _T:
-        """Decode the data into a `kind` by `function`, a module's own. Raises what it raises, and `ClusterError`.
+        """Call the module-level `function` on `data` in the decoder process, and return its result as a `kind`.
 
-        It may raise a `Problem`, a `Refusal`, and errors of msgspec.
+        Raises the function's `Problem`, `Refusal` or msgspec error, and `ClusterError` if the process exits.
         """
         call = msgspec.msgpack.encode([f"{function.__module__}:{function.__qualname__}", *extra])
         account_lock = self._account_locks.setdefault(reservation_of(request).account, asyncio.Lock())
         async with account_lock:
-            # Who goes away meanwhile leaves the process to end what it has begun.
+            # If the client disconnects, the exchange must still finish, or the pipes would get out of step.
             task = asyncio.create_task(self._exchange(call, data))
             task.add_done_callback(lambda task: task.cancelled() or task.exception())
             error, result = await asyncio.shield(task)
@@ -113,7 +116,7 @@ class DecoderProcess:
             raise too_deep() from None
 
     async def close(self) -> None:
-        """End the process."""
+        """Kill the process."""
         if self._process is not None:
             process, self._process = self._process, None
             process.kill()
@@ -136,7 +139,7 @@ class DecoderProcess:
                 return (await stdout.readexactly(error_bytes)).decode(), await stdout.readexactly(result_bytes)
             except (ConnectionError, asyncio.IncompleteReadError) as broken:
                 self._process = None
-                raise ClusterError("not_done", "the process that reads large requests has ended") from broken
+                raise ClusterError("not_done", "the decoder process for large requests has exited") from broken
 
 
 def _error(name: str, arguments: Any) -> Exception:

@@ -1,4 +1,4 @@
-"""The process beside a gateway that reads large requests for it: see `api.http.decoder`."""
+"""The child process that decodes large requests for a gateway. See `api.http.decoder`."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from trimaran.api.http.problem import Problem, invalid, too_deep
 from trimaran.cluster.runtime.process import die_with_parent
 
 VALUES_MAX = 200_000
-"""Values of one request: a thousand messages with 64 attributes, and a type for each, have fewer."""
+"""Most values in one request. A thousand messages with 64 typed attributes each have fewer."""
 MEMORY_BYTES_MAX = 512 * 1024 * 1024
-"""Memory for one request: a valid one takes a tenth of it at most."""
+"""Memory limit for decoding one request. A valid request needs at most a tenth of it."""
 
 
 def execute(call: bytes, data: bytes) -> tuple[str, bytes]:
-    """Do what is asked: the name of an error, and what it is made of; or nothing, and the result."""
+    """Execute one call. Returns an error's name and arguments, or an empty name and the result."""
     name, *extra = msgspec.msgpack.decode(call, type=list[str])
     try:
         result = pkgutil.resolve_name(name)(data, *extra)
@@ -45,11 +45,11 @@ def execute(call: bytes, data: bytes) -> tuple[str, bytes]:
 
 
 def _too_many() -> Problem:
-    return invalid("$", f"at most {VALUES_MAX} values are read", "Send smaller batches.", VALUES_MAX, 413)
+    return invalid("$", f"a request may contain at most {VALUES_MAX} values", "Send smaller batches.", VALUES_MAX, 413)
 
 
 def count(value: Any, limit: int) -> int:
-    """How many values there are in it; of more than `limit`, not all are counted."""
+    """Count the values in `value` recursively, and stop once there are more than `limit`."""
     if isinstance(value, msgspec.Struct):
         value = [getattr(value, name) for name in value.__struct_fields__]
     elif isinstance(value, dict):
@@ -74,10 +74,10 @@ def _serve(requests: BinaryIO, responses: BinaryIO) -> None:
 
 
 def main() -> None:
-    """Read for the gateway whose process the first argument names, until it ends."""
+    """Serve the gateway whose process id is the first argument, until that gateway exits."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.disable()  # it would look at millions of values again and again, and there are no cycles among them
-    if sys.platform == "linux":  # on macOS, in `trimaran.testing`, the end of its input ends this process
+    gc.disable()  # it would repeatedly traverse millions of values, which have no cycles
+    if sys.platform == "linux":  # on macOS (`trimaran.testing`), the process exits when its input closes
         die_with_parent(int(sys.argv[1]))
         own = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
         resource.setrlimit(resource.RLIMIT_AS, (own + MEMORY_BYTES_MAX, own + MEMORY_BYTES_MAX))

@@ -1,8 +1,8 @@
-"""Stopping without failing anybody: what a gateway does between SIGTERM and its end.
+"""Graceful shutdown: what a gateway does between SIGTERM and its exit.
 
-New connections are refused, waiting receives wait no longer, and every other answer says that its connection is
-closed after it. Clients that keep a connection have a moment to use it once more and be told so; what is under way
-after that is waited for as long as a request may take.
+New connections are refused, long polls return immediately, and every response has `Connection: close`. An idle
+keep-alive connection stays open briefly, so that a request already on its way gets such a response. After that,
+in-flight requests have until the request timeout to finish.
 """
 
 from __future__ import annotations
@@ -24,11 +24,13 @@ from trimaran.storage.operations.receive import Receive
 _W = TypeVar("_W", Receive, AwaitCompletion)
 
 LINGER_S = 0.25
-"""How long an idle connection stays open, so that a request on its way to it is answered and not cut off."""
+"""How long an idle connection stays open at shutdown, so that a request already on its way is not cut off."""
 
 
 class Drain:
-    """Whether this gateway is stopping; the receives that wait; and whether every client has gone."""
+    """A gateway's shutdown state: whether shutdown has begun, the long polls, and whether all connections are
+    closed.
+    """
 
     def __init__(self) -> None:
         self.begun = asyncio.Event()
@@ -37,7 +39,7 @@ class Drain:
         self._interrupted: set[asyncio.Task[Any]] = set()
 
     def begin(self) -> None:
-        """The gateway is stopping: let no receive wait any longer."""
+        """Begin the shutdown, and end all long polls."""
         self.begun.set()
         for poll in list(self.polls):
             self.interrupt(poll)
@@ -49,10 +51,11 @@ class Drain:
             task.cancel()
 
     async def poll(self, operation: _W, submit: Callable[[_W], Awaitable[Reply[OutcomeT]]]) -> Reply[OutcomeT]:
-        """Submit what may wait. If the gateway stops meanwhile, it is asked again, and does not wait.
+        """Submit an operation that may wait. If it is interrupted, submit it again without waiting.
 
-        A receive may have taken messages by then. Under a key it gets them so; others are given back. Raises
-        `ClusterError`: its outcome is unknown if that cannot be asked.
+        The first attempt of a receive may already have leased messages. With an idempotency key, the second attempt
+        returns those; without one, they are released. Raises `ClusterError`, with the outcome "unknown" if the second
+        attempt fails.
         """
         if not operation.wait_ms or self.begun.is_set():
             return await submit(msgspec.structs.replace(operation, wait_ms=0))
@@ -63,7 +66,7 @@ class Drain:
             return await submit(operation)
         except asyncio.CancelledError:
             if task not in self._interrupted or task.uncancel():
-                raise  # the client has gone
+                raise  # the client has disconnected
         finally:
             self.polls.discard(task)
             self._interrupted.discard(task)
@@ -73,7 +76,7 @@ class Drain:
             raise ClusterError("unknown", error.detail) from None
 
     async def linger(self) -> None:
-        """Give clients a moment to hear of it."""
+        """Wait briefly for clients to close their connections."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LINGER_S):
                 await self.all_closed.wait()

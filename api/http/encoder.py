@@ -1,6 +1,6 @@
-"""Large answers in JSON, put together and sent a piece at a time, so that others are served meanwhile.
+"""Encodes and sends large JSON responses in chunks, so that other requests are served in between.
 
-Line feeds take three times as long as letters, and control characters six times, in time and room.
+Compared with letters, line feeds take three times and control characters six times as much time and space.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.payload import Payload
 
 CHUNK_SIZE = 512 * 1024
-"""Characters, or bytes of JSON, that are made at once: 8 ms at worst."""
+"""Characters or bytes of JSON that are encoded without yielding to the event loop, which takes at most 8 ms."""
 LONG_TEXT = 4096
-"""Characters of a text that is encoded by itself: a message has up to 64 attributes beside its body."""
+"""A string of at least this length is encoded separately. A message has up to 64 attributes besides its body."""
 
 
 class ChunkedJson(Payload):
-    """A body of which no whole is made."""
+    """A response body that is sent chunk by chunk, and is never joined in memory."""
 
     def __init__(self, chunks: list[bytes]) -> None:
         super().__init__(chunks, content_type="application/json")
         self._size = sum(map(len, chunks))
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
-        """All of it as a text."""
+        """Return the whole body as text."""
         return b"".join(self._value).decode(encoding, errors)
 
     async def write(self, writer: AbstractStreamWriter) -> None:
-        """Send it, as fast as it is read."""
+        """Send the chunks as fast as the client reads them."""
         for chunk in self._value:
             await writer.write(chunk)
 
@@ -39,7 +39,7 @@ class ChunkedJson(Payload):
 async def encode_list(
     name: str, documents: Iterable[dict[str, Any]], extra: Mapping[str, Any] | None = None
 ) -> ChunkedJson:
-    """An answer that has a list of this name, and `extra` members."""
+    """Encode an object that has the list `documents` under `name`, followed by the `extra` members."""
     chunks, pending, size = list[bytes](), list[bytes](), 0
     before = b"{" + msgspec.json.encode(name) + b":["
     for document in documents:
@@ -50,14 +50,14 @@ async def encode_list(
             chunks.append(b"".join(pending))
             pending, size = [], 0
             await asyncio.sleep(0)
-    if before != b",":  # there is none
+    if before != b",":  # the list is empty
         pending.append(before)
     end = b"]," + msgspec.json.encode(extra)[1:] if extra else b"]}"
     return ChunkedJson([*chunks, b"".join([*pending, end])])
 
 
 async def encode_document(document: dict[str, Any]) -> bytes:
-    """A message, or what has one, in JSON."""
+    """Encode a message, or an object that contains one, and yield to the event loop within long strings."""
     since_yield = 0
     for parent, name, text in list(_long_texts(document)):
         encoded = [b'"']
@@ -72,7 +72,7 @@ async def encode_document(document: dict[str, Any]) -> bytes:
 
 
 def _long_texts(document: dict[str, Any]) -> Iterator[tuple[dict[str, Any], str, str]]:
-    """Where texts stand that are encoded by themselves."""
+    """Yield the parent object, the name and the value of each string that is encoded separately."""
     for name, value in document.items():
         if type(value) is str and len(value) >= LONG_TEXT:
             yield document, name, value

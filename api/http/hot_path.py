@@ -1,8 +1,8 @@
-"""The hot path: a request whose head has come before is served without parser, router and middlewares.
+"""The hot path: a request with a previously seen head is served without the parser, the router and the middlewares.
 
-Producers and consumers ask for the same things again and again, and the heads of their requests are the same bytes but
-for the length and the Idempotency-Key. So aiohttp reads a head once, and what it means is kept as a *shortcut*. Nothing
-else is parsed here: bytes that are not exactly one request with a known head go to aiohttp as they are.
+Producers and consumers repeat the same requests, whose heads are identical except for the Content-Length and the
+Idempotency-Key. aiohttp therefore parses a head once, and its meaning is cached as a *shortcut*. This module does no
+other parsing: data that is not exactly one request with a known head is passed to aiohttp unchanged.
 """
 
 from __future__ import annotations
@@ -22,47 +22,47 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.request import RESPONSE_HEADERS
 
 SHORTCUTS_MAX = 4096
-"""Shortcuts that are kept: some 3 KiB each."""
+"""Most shortcuts in the cache. Each takes about 3 KiB."""
 HEAD_BYTES_MAX = 1024
-"""A longer head is not worth keeping."""
+"""Longest head that is worth caching."""
 
 _LENGTH = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,3})\r\n")
 _KEY = re.compile(rb"\r\n[Ii]dempotency-[Kk]ey: ([!#-~]{1,255})\r\n")
 _Head = tuple[str, bytes, bytes, bytes]
-"""The client's address, and what stands in a head before, between and after the body's length and the key."""
+"""The client's address, and the parts of a head before, between and after the Content-Length and the key."""
 
 
 class Shortcut(Protocol):
-    """The meaning of a head: who asks, and for what."""
+    """The cached meaning of a request head: the caller and the route."""
 
     message: RawRequestMessage
     route: str
     account: str
-    """The access key that has the bytes under way; empty: there is none."""
+    """Access key charged for this request's memory; empty if anonymous."""
     status: int
     media_type: str
-    """Status and type of an answer that is no refusal."""
+    """Status and media type of a successful response."""
 
     def is_current(self) -> bool:
-        """Whether the head still means that: access keys and quotas change."""
+        """Whether the shortcut is still valid. A change of access keys or quotas invalidates it."""
 
     def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
-        """Do what a request asks for, and return the answer's document. Raises as handlers do.
+        """Execute a request, and return the response document. Raises the same errors as the route's handler.
 
-        key: its Idempotency-Key; empty: it has none.
+        key: the request's Idempotency-Key; empty if it has none.
         """
 
 
 class Shortcuts:
-    """A gateway's latest shortcuts. Each is for one client address, since that has a say in who is let in."""
+    """A gateway's most recent shortcuts. Each belongs to one client address, because authorization depends on it."""
 
     def __init__(self, make: Callable[[web.Request], Shortcut | None], request_bytes_max: int) -> None:
-        """make(request) returns the shortcut for a request that was served, if there can be one."""
+        """`make` returns the shortcut for a request that was served, or None if the request cannot have one."""
         self._make, self._body_bytes_max = make, min(UNCOUNTED_BYTES, request_bytes_max)
         self._known: OrderedDict[_Head, Shortcut] = OrderedDict()
 
     def find(self, remote: str, data: bytes) -> tuple[Shortcut, str, bytes] | None:
-        """Return shortcut, Idempotency-Key and body, if these bytes are one whole request whose head is known."""
+        """Return the shortcut, the Idempotency-Key and the body if `data` is one complete request with a known head."""
         found = self._split(remote, data)
         if found is None:
             return None
@@ -71,12 +71,12 @@ class Shortcuts:
         return (shortcut, key, body) if shortcut is not None and shortcut.is_current() else None
 
     def learn(self, remote: str, data: bytes, request: web.Request) -> None:
-        """Keep a shortcut for a request that was served, and is exactly these bytes (`is_exactly`)."""
+        """Cache a shortcut for a request that was served. `data` must be exactly that request (`is_exactly`)."""
         if (shortcut := self._make(request)) is None or (found := self._split(remote, data)) is None:
             return
         head, key, _ = found
         if request.headers.getall("Idempotency-Key", []) != ([key] if key else []):
-            return  # it is spelt or quoted otherwise, or there are two
+            return  # the header is spelled or quoted differently, or occurs twice
         self._known[head] = shortcut
         if len(self._known) > SHORTCUTS_MAX:
             self._known.popitem(last=False)
@@ -95,10 +95,10 @@ class Shortcuts:
 
 
 def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
-    """Whether these bytes are all of a plain request, and nothing else.
+    """Whether `data` is exactly this request, and the request needs no special handling.
 
-    That they look like one is not enough: they may be the end of a head that began earlier. Whoever could have them
-    kept under its meaning would have other people's bodies sent where he likes.
+    Looking like a request is not enough: the bytes may be the end of a head that began earlier. An attacker who got
+    them cached with that head's meaning could redirect other clients' bodies to a queue of the attacker's choice.
     """
     message = request._message
     start = f"{message.method} {message.path} HTTP/1.1".encode(errors="surrogateescape")
@@ -107,7 +107,7 @@ def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
 
 
 def raw_response(shortcut: Shortcut, body: bytes) -> bytes:
-    """Put the head before a small answer, for somebody who keeps the connection."""
+    """Return a complete keep-alive response with a small body."""
     return b"%b%d\r\n\r\n%b" % (_head(shortcut.status, shortcut.media_type, rfc822_formatted_time()), len(body), body)
 
 
@@ -119,6 +119,6 @@ def _head(status: int, media_type: str, date: str) -> bytes:
 
 
 def _is_plain(message: RawRequestMessage) -> bool:
-    """Whether nothing is special about the connection, or about how the body comes."""
+    """Whether this is an HTTP/1.1 keep-alive request without upgrade, chunking, compression or `Expect`."""
     is_special = message.should_close or message.upgrade or message.chunked or message.compression
     return not is_special and message.version == (1, 1) and "Expect" not in message.headers

@@ -1,4 +1,4 @@
-"""HTTPS on the node's own port: the certificate that clients see, and the door that shows it."""
+"""HTTPS on the node's own port: the server certificate and the TLS listener."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from trimaran.cluster.network.sockets import Listener
 from trimaran.cluster.network.tls import TlsError, WatchedCertificates, load_certificate
 
 HANDSHAKES_MAX = 256
-"""Clients that shake hands at the same time: each may cost the 256 KiB that TLS is read into, all together 64 MiB. An
-honest one has done in a few round trips; one more ends the one that has taken longest."""
+"""Most concurrent TLS handshakes. Each may use a 256 KiB read buffer, 64 MiB in total. A legitimate handshake takes a
+few round trips, so at the limit a new one aborts the oldest.
+"""
 LOST_HOSTS_S = 3600.0
-"""How long a warning lasts that a new certificate lacks host names of the one before: that may be intended."""
+"""How long to warn that a new certificate lacks host names of its predecessor. The change may be intended."""
 
 
 class Certificate(WatchedCertificates):
-    """A gateway's certificate for clients. Raises `TlsError` when it cannot be used from the start."""
+    """The certificate that a gateway presents to clients. Raises `TlsError` if it is unusable at startup."""
 
     expired = "clients refuse it"
 
@@ -41,7 +42,7 @@ class Certificate(WatchedCertificates):
         load_certificate(context, cert, key)
         try:
             first = x509.load_pem_x509_certificates(Path(cert).read_bytes())[0]
-        except (OSError, ValueError) as error:  # it is being replaced at this moment, perhaps
+        except (OSError, ValueError) as error:  # the file may be in the middle of being replaced
             raise TlsError(f"{cert} cannot be read: {error}") from error
         self._context = context
         listed = [each.value for each in first.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
@@ -59,15 +60,15 @@ class Certificate(WatchedCertificates):
         return [*([dropped] if lost else []), *super().warnings()]
 
     def server_context(self) -> ssl.SSLContext:
-        """For a new connection. Those that exist go on with what they began with."""
+        """Return the TLS context for a new connection. Existing connections keep their certificate."""
         self.refresh()
         return self._context
 
 
 class HttpsPort(Listener):
-    """Hands over connections to `make` once the client has shaken hands.
+    """A listener that passes each connection to `make` after the TLS handshake.
 
-    That may take `handshake_s`; and `unread_s` what is still to be read when a connection is closed.
+    `handshake_s` limits the handshake. `unread_s` limits how long a closing connection waits for the client to read.
     """
 
     def __init__(
@@ -78,7 +79,7 @@ class HttpsPort(Listener):
         self._options = {"ssl_handshake_timeout": handshake_s, "ssl_shutdown_timeout": unread_s}
 
     async def _identify(self, accepted: socket.socket, address: str) -> None:
-        with suppress(OSError, TimeoutError):  # whoever speaks no TLS, or believes another authority, goes
+        with suppress(OSError, TimeoutError):  # the client does not speak TLS, or does not trust the certificate
             await asyncio.get_running_loop().connect_accepted_socket(
                 self._make, accepted, ssl=self._certificate.server_context(), **self._options
             )

@@ -11,12 +11,12 @@ LEGACY = msgspec.Meta(extra_json_schema={LEGACY_KEYWORD: True})
 """Marks a field that is kept for older programs: `old_name: Annotated[int, LEGACY]`."""
 
 LEGACY_REASONS = {"unindexed": "unsifted"}
-"""Former codes of the reasons why a message waits, by today's code. The reason is listed under both."""
+"""Former codes of the reasons why a message is waiting, keyed by the current code. Responses list both."""
 
 LEGACY_PROBLEM_TYPES = {"filter-limit": "selector-limit"}
-"""Former problem types, by today's. A problem has only one `type`, so the former one is given as `former_type`."""
+"""Former problem types, keyed by the current type. A problem has one `type`, so the old one is in `former_type`."""
 
 
 def current_reasons(reasons: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the reasons without those that repeat another under its former code, for showing them to people."""
+    """Return the reasons for display, without the duplicates that carry a former code."""
     return [reason for reason in reasons if reason["code"] not in LEGACY_REASONS.values()]

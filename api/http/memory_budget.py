@@ -1,9 +1,9 @@
-"""One budget of bytes for all that is under way in a gateway: bodies that have come, and answers that are not read yet.
+"""A gateway's memory budget for in-flight data: request bodies, and responses that clients have not read yet.
 
-Without it, a gateway would remember the largest request as many times as it has connections. What is under way belongs
-to a *party*: the address that it comes from and, once it is known who asks, that access key. A party that holds
-something already gets no more than a quarter of the budget, so that others find room; and what is small has a part of
-its own, which nobody can fill with what is large.
+Without it, a gateway could hold the largest possible request once per connection. Memory is charged to an *account*:
+the client's address or, after authentication, its access key. An account that already holds memory is limited to a
+quarter of the budget, which leaves capacity for others. Small requests have a separate pool that large ones cannot
+exhaust.
 """
 
 from __future__ import annotations
@@ -22,30 +22,32 @@ from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
 
 UNCOUNTED_BYTES = 8 * 1024
-"""Bytes that each connection may hold uncounted: most requests need no more, and connections have a limit."""
+"""Bytes that a connection may hold outside the budget. Most requests need no more, and connections are limited."""
 SMALL_BYTES = 64 * 1024
-"""Size of a small request: a receive, an ack, or a few messages."""
+"""Largest request that uses the pool for small requests: a receive, an ack, or a few messages."""
 SMALL_DIVISOR = 8
-"""Small requests have an eighth of the budget for themselves."""
+"""An eighth of the budget is reserved for small requests."""
 UNREAD_DIVISOR = 4
-"""Unread bytes have a quarter: the first 256 KiB of each of so many bodies that begin at once. They are
-soon read or refused, so an address may have half of that."""
+"""A quarter of the budget is for data that no handler has read yet: the first 256 KiB of each body, when many arrive
+together. That data is soon read or rejected, so one address may use half of this pool.
+"""
 SHARE_DIVISOR = 4
-"""Of the other parts, a party has a quarter."""
+"""One account may use a quarter of each of the other pools."""
 MEMORY_DIVISOR = 16
-"""The budget is a sixteenth of the memory: what is under way takes up to four times its size, as it came, decoded,
-encoded anew, and on its way; so all gateways of a node together stay below a quarter."""
+"""The default budget is a sixteenth of the memory. In-flight data takes up to four times its size (received, decoded,
+encoded again, and buffered for sending), so a node's gateways together stay below a quarter of the memory.
+"""
 BUDGET_BYTES_MIN, BUDGET_BYTES_MAX = 128 * 1024 * 1024, 1024 * 1024 * 1024
-"""Room for the largest requests of four parties; and more than any network needs."""
+"""Bounds of the default budget: enough for the largest requests of four accounts, and more than any network needs."""
 
 
 def default_bytes(gateways: int) -> int:
-    """The budget of each of a node's gateways, unless it is set."""
+    """Return the default budget for each of a node's gateways."""
     return max(BUDGET_BYTES_MIN, min(BUDGET_BYTES_MAX, _memory_bytes() // MEMORY_DIVISOR // gateways))
 
 
 def _memory_bytes() -> int:
-    """The memory that the machine has, or that the container may use."""
+    """Return the machine's memory, or the control group's limit if that is lower."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return min([memory, *cgroup_limits(Path("/proc/self/cgroup"), Path("/sys/fs/cgroup"))])
 
@@ -63,13 +65,13 @@ def cgroup_limits(membership: Path, root: Path) -> list[int]:
                     files.add(root / "memory" / folder / "memory.limit_in_bytes")
     limits = []
     for file in files:
-        with suppress(OSError, ValueError):  # the file is absent, or says "max"
+        with suppress(OSError, ValueError):  # the file is absent, or contains "max"
             limits.append(int(file.read_text()))
     return limits
 
 
 class Pool:
-    """A part of the budget, and who holds how much of it."""
+    """One part of the budget, with the bytes that each account holds in it."""
 
     def __init__(self, limit: int, share_divisor: int = SHARE_DIVISOR) -> None:
         self.limit, self.share = limit, limit // share_divisor
@@ -77,9 +79,10 @@ class Pool:
         self.accounts: dict[str, int] = {}
 
     def swap(self, account: str, before: int, after: int, *, force: bool = False) -> bool:
-        """The party holds `after` bytes instead of `before`, if there is room or it must be. Returns whether it does.
+        """Change an account's reservation from `before` to `after` bytes, and return whether that succeeded.
 
-        Who holds nothing else may have more than a share: one request is never too large.
+        With `force` it always succeeds. An account that holds nothing else may exceed its share, so that a single
+        request is never too large.
         """
         held, own = self.held - before, self.accounts.get(account, 0) - before
         is_too_much = (held and held + after > self.limit) or (own and own + after > self.share)
@@ -94,7 +97,7 @@ class Pool:
 
 
 class MemoryBudget:
-    """One gateway's budget of bytes under way. `unread` is what has come and nobody has looked at."""
+    """A gateway's budget, in three pools. `unread` is for received data that no handler has read yet."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -103,12 +106,12 @@ class MemoryBudget:
 
     @property
     def held(self) -> int:
-        """Bytes under way that are counted."""
+        """The total number of bytes reserved."""
         return self.small.held + self.unread.held + self.large.held
 
 
 class Reservation:
-    """The share of a connection's current request: `size` bytes, in the name of `account`."""
+    """The memory reserved for a connection's current request: `size` bytes, charged to `account`."""
 
     __slots__ = ("_budget", "_pool", "account", "address", "size")
 
@@ -117,7 +120,7 @@ class Reservation:
         self.size = 0
 
     def resize(self, size: int, *, force: bool = False) -> bool:
-        """Hold so much from now on, if there is room or it must be. Else all stays as it was."""
+        """Change the reservation to `size` bytes if there is capacity or `force` is set. Returns whether it changed."""
         if size <= UNCOUNTED_BYTES:
             size = 0
         pool = self._budget.small if size <= SMALL_BYTES else self._budget.large
@@ -130,54 +133,54 @@ class Reservation:
         return found
 
     def claim(self, key_id: str) -> None:
-        """Note that the request names this key. Until that is proven it has a share of its own."""
+        """Charge the request to a provisional account for this address and key, until its signature is verified."""
         self.transfer_to(f"{self.address} {key_id}")
 
     def transfer_to(self, account: str) -> None:
-        """It has turned out whose it is."""
+        """Charge the reservation to another account, once the caller is known."""
         if self.size:
             self._pool.swap(self.account, self.size, 0)
             self._pool.swap(account, 0, self.size, force=True)
         self.account = account
 
     def end(self) -> None:
-        """The request is answered. Whose the next one is, is not known."""
+        """Release the reservation after the response. The next request is charged to the client's address again."""
         if self.size:
             self.resize(0)
         self.account = self.address
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether the party has its share already, or all do, so that an answer with messages may find no room."""
+        """Whether the account's share or the whole pool is used up, so that a response with messages may not fit."""
         pool = self._budget.large
         return pool.held >= pool.share and (pool.accounts.get(self.account, 0) >= pool.share or pool.held >= pool.limit)
 
     def refusal(self) -> Problem:
-        """Make the refusal for when the budget is spent."""
+        """Return the problem for an exhausted budget."""
         return Problem(
             503,
             "busy",
-            "The node has too much under way",
-            "There is no room now for a request or an answer of this size.",
+            "The node has too much data in flight",
+            "Its memory budget currently has no capacity for a request or response of this size.",
             limit=self._budget.bytes_max,
-            remedy="Send it again in a moment, read the answers to earlier requests, or ask for less at a time.",
+            remedy="Retry shortly, read the responses to earlier requests, or use smaller batches.",
             outcome="not_done",
         )
 
 
 class Holder(Protocol):
-    """A connection."""
+    """A connection, which has a reservation."""
 
     reservation: Reservation
 
 
 def reservation_of(request: web.BaseRequest) -> Reservation:
-    """Return the share that the request's connection holds."""
+    """Return the reservation of the request's connection."""
     return cast(Holder, request.protocol).reservation
 
 
 def check_capacity(reservation: Reservation) -> None:
-    """Refuse to fetch messages for a party that does not read those that it has got. Raises `Problem`."""
+    """Raise `Problem` instead of fetching more messages for an account that has not read its earlier responses."""
     if reservation.is_exhausted:
         raise reservation.refusal()
 
@@ -185,10 +188,10 @@ def check_capacity(reservation: Reservation) -> None:
 def reserve_for_reply(
     reservation: Reservation, reply: Reply, client: ClusterClient | None = None, operation: Operation | None = None
 ) -> None:
-    """Count messages that have come for an answer. Raises `Problem` if there is no room.
+    """Reserve memory for the messages in a reply. Raises `Problem` if there is no capacity.
 
-    Those that were leased are given back then by the client; but not under an idempotency key: whoever has it may ask
-    again, and gets this very lease.
+    In that case `client` releases the leased messages. It does not if the request has an idempotency key, because a
+    retry with that key returns the same lease.
     """
     if not reservation.resize(reservation.size + len(reply.block)):
         if client is not None and isinstance(operation, Receive):

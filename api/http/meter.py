@@ -1,4 +1,4 @@
-"""Counts of a gateway: requests, how long they took, refusals by their reason, connections."""
+"""A gateway's HTTP metrics: request counts and durations, refusals by type, and connections."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from trimaran.cluster.metrics import GatewayMetrics, Histogram, ProcessMeter
 from trimaran.cluster.runtime.time_slices import time_slice
 
 PROBLEM = web.ResponseKey("problem", str)
-"""An answer's item that says what kind of refusal it is; kinds are few."""
+"""The key under which a response carries its problem type. There are few types, so it is safe as a label."""
 UNROUTED = "other"
-"""The route of requests that no route is for: what they ask for is theirs to choose, and must not become names."""
+"""The route label of requests that match no route. Clients choose those paths, so they must not become labels."""
 ABANDONED = 499
-"""The status of requests whose client went away before there was an answer: nginx's number for it."""
+"""The status recorded when a client disconnects before the response, as in nginx."""
 
 
 class Meter:
-    """One gateway's numbers. `name` tells it from the node's other gateways."""
+    """One gateway's metrics. `name` distinguishes it from the node's other gateways."""
 
     def __init__(self, name: str = "gateway-0") -> None:
         self.name = name
@@ -32,7 +32,7 @@ class Meter:
         self._refusals: dict[str, int] = {}
 
     def record_request(self, route: str, status: int, seconds: float) -> None:
-        """A request was answered; `route` is its method and its route."""
+        """Count a finished request. `route` is its method and route pattern."""
         statuses = self._requests.get(route)
         if statuses is None:
             statuses, self._durations[route] = self._requests.setdefault(route, {}), Histogram()
@@ -40,11 +40,11 @@ class Meter:
         self._durations[route].observe(seconds)
 
     def record_refusal(self, problem: str) -> None:
-        """A request or a connection was refused, for a reason of this kind."""
+        """Count a refused request or connection by its problem type."""
         self._refusals[problem] = self._refusals.get(problem, 0) + 1
 
     def read(self, waiting: int) -> GatewayMetrics:
-        """The numbers now. `waiting`: operations under way."""
+        """Return a copy of the current metrics. `waiting` is the number of operations in flight."""
         return GatewayMetrics(
             self.process.read(),
             {route: statuses.copy() for route, statuses in self._requests.items()},
@@ -62,7 +62,7 @@ _R = TypeVar("_R", bound=web.StreamResponse)
 async def measure(
     request: web.Request, handler: Callable[[web.Request], Awaitable[_R]], name: Callable[[web.Request], str]
 ) -> _R:
-    """Count the request, however it ends. `name`: says in the end what was asked for; such names are few."""
+    """Run the handler, and count the request whatever its outcome. `name` returns its low-cardinality route label."""
     meter, started_s, status = request.app[METER], time.monotonic(), ABANDONED
     if time_slice.is_used_up():
         await time_slice.wait_for_next()
@@ -77,10 +77,10 @@ async def measure(
 
 
 def route_of(request: web.Request) -> str:
-    """Name the route under which a request is counted."""
+    """Return the route label under which a request is counted."""
     resource = request.match_info.route.resource
     return UNROUTED if resource is None else f"{request.method} {resource.canonical}"
 
 
 measured = web.middleware(partial(measure, name=route_of))
-"""Counts requests by their routes."""
+"""The middleware that counts requests by route."""

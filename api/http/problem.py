@@ -1,4 +1,4 @@
-"""Problem documents (RFC 9457): each refusal names the field, the limit and the remedy."""
+"""Problem documents (RFC 9457). Each names the offending field, the limit and the remedy, where they apply."""
 
 from __future__ import annotations
 
@@ -28,16 +28,15 @@ _log = structlog.get_logger()
 
 
 class FateOut(msgspec.Struct):
-    """The end of a message that is not in its queue any more. forgotten: it was acked, or ended otherwise so long
-    ago that it is not remembered."""
+    """The final state of a message that has left its queue. forgotten: it was acked, or its history has expired."""
 
     event: Annotated[str, describe(enum=[*sorted(FINAL_EVENTS), PURGED, FORGOTTEN])]
     timestamp: Time | UnsetType = UNSET
     reason: str | UnsetType = UNSET
-    queue: Annotated[str, describe("Where it is now, or was last.")] | UnsetType = UNSET
-    message_id: Annotated[Id, describe("Its id there.")] | UnsetType = UNSET
-    state: Annotated[str, describe("How it stands there, or what became of it there.")] | UnsetType = UNSET
-    link: Annotated[str, describe("The path to it.")] | UnsetType = UNSET
+    queue: Annotated[str, describe("The queue that holds the message now, or held it last.")] | UnsetType = UNSET
+    message_id: Annotated[Id, describe("The message's id in that queue.")] | UnsetType = UNSET
+    state: Annotated[str, describe("The message's current or final state in that queue.")] | UnsetType = UNSET
+    link: Annotated[str, describe("The message's path, relative to the base URL.")] | UnsetType = UNSET
 
 
 class _Cause(TypedDict):
@@ -48,23 +47,23 @@ class _Cause(TypedDict):
 
 
 class ProblemOut(_Cause, total=False):
-    """Why a request was refused or failed, as RFC 9457 has it."""
+    """Why a request was refused or failed, in the format of RFC 9457."""
 
     field: str
     limit: int
-    quota: Annotated[str, describe("Whose quota it is: a pattern for names, or an access key.")]
-    used: Annotated[int, describe("How much there is already of what the quota limits.")]
-    stale: Annotated[list[str], describe("Where in the request the receipts stand that were stale.")]
-    queue: Annotated[str, describe("Because of which queue nothing was published.")]
+    quota: Annotated[str, describe("The name pattern or access key that the quota applies to.")]
+    used: Annotated[int, describe("The current usage of the limited resource.")]
+    stale: Annotated[list[str], describe("The positions of the stale receipts in the request.")]
+    queue: Annotated[str, describe("The queue that caused the publish to be refused.")]
     remedy: str
     outcome: Literal["unknown", "not_done"]
     fate: FateOut
-    id: Annotated[str, describe("Under which the node's log tells more of its mistake.")]
+    id: Annotated[str, describe("The id under which the node has logged this internal error.")]
     former_type: Annotated[str, LEGACY]
 
 
 class Problem(Exception):
-    """An answer that is not what the client hoped for. `members` are members such as field, limit and remedy."""
+    """An error response. `members` are further members of the document, such as field, limit and remedy."""
 
     def __init__(self, status: int, slug: str, title: str, detail: str, **members: Any) -> None:
         super().__init__(detail)
@@ -76,13 +75,13 @@ class Problem(Exception):
 
     @classmethod
     def of(cls, document: dict[str, Any]) -> Problem:
-        """The problem that has this document."""
+        """Recreate a problem from its document."""
         members = dict(document)
         status, slug = members.pop("status"), members.pop("type").removeprefix(_TYPE)
         return cls(status, slug, members.pop("title"), members.pop("detail"), **members)
 
     def response(self) -> web.Response:
-        """The HTTP answer."""
+        """Return the HTTP response."""
         headers = {"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store", "Server": SERVER}
         if self.status == 503:
             headers["Retry-After"] = "1"
@@ -93,7 +92,7 @@ class Problem(Exception):
 
 
 def invalid(field: str, detail: str, remedy: str, limit: int | None = None, status: int = 400) -> Problem:
-    """A request that says something it may not say."""
+    """Return the problem for an invalid value in `field`."""
     members: dict[str, Any] = {"field": field, "remedy": remedy}
     if limit is not None:
         members["limit"] = limit
@@ -110,7 +109,7 @@ def too_deep(field: str = "$") -> Problem:
 
 
 def out_of_range(field: str, lowest: int, highest: int, limit: int | None = None) -> Problem:
-    """A number that is too small or too large."""
+    """Return the problem for a number that is out of range."""
     remedy = f"Give a number from {lowest} to {highest}."
     if field.endswith("_ms"):
         remedy = f"Give milliseconds, from {_in_words(lowest)} to {_in_words(highest)}."
@@ -118,7 +117,7 @@ def out_of_range(field: str, lowest: int, highest: int, limit: int | None = None
 
 
 def _in_words(milliseconds: int) -> str:
-    """A number of milliseconds, with what that is in a larger unit."""
+    """Format milliseconds, and add the value in a larger unit if it is a whole number there."""
     for unit, length in (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000)):
         count, rest = divmod(milliseconds, length)
         if count and not rest:
@@ -127,11 +126,11 @@ def _in_words(milliseconds: int) -> str:
 
 
 BATCH_PLACE = "$.messages[{position}]"
-"""Where a message of a batch stands in a request."""
+"""The JSON path of a message in a batch."""
 
 
 def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
-    """The problem that a refusal is. `place` is where the message at fault stands in the request."""
+    """Convert a refusal of the state machine to a problem. `place` is the JSON path of the offending message."""
     status, title, remedy = REFUSALS[refusal.code]
     members: dict[str, Any] = {"remedy": remedy}
     detail, where = title + ".", place.format(position=refusal.position)
@@ -142,7 +141,7 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
     match refusal.code:
         case refusals.BODY_TOO_LARGE:
             members["field"] = f"{where}.body"
-            detail = f"{members['field']}: the queue takes bodies of at most {refusal.limit} bytes."
+            detail = f"{members['field']}: the queue accepts bodies of at most {refusal.limit} bytes."
         case refusals.QUEUE_FULL:
             detail = f"{title}: its {refusal.detail} is {refusal.limit}."
         case refusals.QUOTA_EXCEEDED | refusals.SHARE_EXCEEDED:
@@ -164,10 +163,10 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
 
 
 def quota_detail(refusal: Refused) -> str:
-    """Whose quota it is that is used up, of what, how much there is and may be."""
+    """Describe an exceeded quota: its owner, the resource, the usage and the limit."""
     what = refusal.detail.replace("_", " ")
     if refusal.code == refusals.SHARE_EXCEEDED:
-        return f"{refusal.queue} has made {refusal.used} {what}, and no more are left for all others."
+        return f"{refusal.queue} has created {refusal.used} {what}, at least as many as remain for all other keys."
     return f"{refusal.queue} has {refusal.used} {what}, and its quota is {refusal.limit}."
 
 
@@ -178,9 +177,9 @@ def upgrade_detail(refusal: Refused) -> str:
 
 
 def from_http_exception(error: web.HTTPException) -> web.Response:
-    """The problem document for a refusal of aiohttp itself."""
-    remedy = "Leave the header out." if error.status == 417 else "GET /openapi.json lists what there is."
-    detail = "Expect: 100-continue is all that can be expected." if error.status == 417 else f"{error.reason}."
+    """Convert an error that aiohttp raised to a problem response."""
+    remedy = "Omit the header." if error.status == 417 else "GET /openapi.json lists all routes."
+    detail = "Only Expect: 100-continue is supported." if error.status == 417 else f"{error.reason}."
     response = Problem(error.status, "http", error.reason, detail, remedy=remedy).response()
     if "Allow" in error.headers:
         response.headers["Allow"] = _allowed_methods(error)
@@ -193,7 +192,7 @@ def _allowed_methods(error: web.HTTPException) -> str:
 
 @web.middleware
 async def problem_middleware(request: web.Request, handler: Any) -> web.StreamResponse:
-    """Turn everything that is raised into a problem document; what was not foreseen is logged, not shown."""
+    """Convert every exception to a problem response, and respond to OPTIONS. Unexpected errors are only logged."""
     try:
         response: web.StreamResponse = await handler(request)
         return response
@@ -208,19 +207,19 @@ async def problem_middleware(request: web.Request, handler: Any) -> web.StreamRe
 
 
 def to_problem(error: Exception, method: str) -> Problem:
-    """Find the problem to tell of what a handler has raised."""
+    """Convert an exception that a handler raised to a problem."""
     if isinstance(error, Problem):
         return error
     if isinstance(error, ClusterError):
-        title, remedy = "The cluster cannot answer now", REMEDIES[error.outcome]
+        title, remedy = "The cluster is unavailable", REMEDIES[error.outcome]
         return Problem(503, "cluster-trouble", title, f"{error.detail}.", outcome=error.outcome, remedy=remedy)
     number = secrets.token_hex(8)
     _log.error("a request failed unexpectedly", id=number, method=method, exc_info=error)
-    remedy = "Report it with the id; the node's log tells more."
-    return Problem(500, "unexpected", "The node made a mistake", f"Error {number}.", id=number, remedy=remedy)
+    remedy = "Report this error with its id. The node's log has the details."
+    return Problem(500, "unexpected", "Internal server error", f"Error {number}.", id=number, remedy=remedy)
 
 
 REMEDIES = {
-    "not_done": "Nothing has happened. Send the request again, to any node.",
-    "unknown": "It may have happened. Send it again with the same Idempotency-Key: it takes effect once.",
+    "not_done": "The request had no effect. Retry it on any node.",
+    "unknown": "The request may have taken effect. Retry it with the same Idempotency-Key, so that it takes effect once.",
 }

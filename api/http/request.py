@@ -1,4 +1,4 @@
-"""Reading requests strictly: one place for content types, JSON's traps, names, limits, and the Idempotency-Key."""
+"""Strict parsing of requests (content types, JSON, names, limits, the Idempotency-Key), and encoding of responses."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 JSON, MSGPACK = "application/json", "application/msgpack"
 READ_METHODS = ("GET", "HEAD")
 APPLIED_INDEX, STALENESS_MS = "Trimaran-Applied-Index", "Trimaran-Staleness-Ms"
-"""Headers of a local read: up to where the answering replica has applied the log, and how stale that may be."""
+"""Response headers of a local read: the replica's applied index, and how stale its state may be."""
 RESPONSE_HEADERS = {
     kind: CIMultiDict({"Content-Type": kind, "Cache-Control": "no-store", "Server": SERVER}) for kind in (JSON, MSGPACK)
 }
@@ -39,20 +39,22 @@ _LIMIT = re.compile(r"(?:<=|>=) (-?\d+)$")
 _PATH = re.compile(r"\$[^`]*")
 _SPACED_COLONS = (b" :", b"\t:", b"\n:", b"\r:")
 _ECHO_CHARACTERS_MAX = 300
-"""Characters of a client's own words that an answer repeats."""
+"""Most characters of a client's input that an error message repeats."""
 
 
 REQUEST_BODY_BYTES_MAX = INLINE_BYTES
-"""Bytes of a request that carries no messages: a thousand receipts take a third of it, the longest filter half."""
+"""Size limit of a request without messages. A thousand receipts take a third of it, and the longest filter half."""
 
 
 class RequestBody(msgspec.Struct, forbid_unknown_fields=True):
-    """A request's body. A field left out is `UNSET` or has its default."""
+    """Base class of request bodies. An omitted field is `UNSET` or has its default."""
 
     encoded_bytes_max: ClassVar[int] = REQUEST_BODY_BYTES_MAX
 
     def members(self) -> int:
-        """How many members the JSON at least had: the nearer to the truth, the cheaper the search for duplicates."""
+        """Return a lower bound for the number of members in the JSON. A tight bound makes the duplicate check
+        cheaper.
+        """
         return 1
 
 
@@ -62,14 +64,14 @@ _P = TypeVar("_P", bound=msgspec.Struct)
 
 @dataclass(frozen=True, slots=True)
 class HttpSettings:
-    """Deadlines and limits of a gateway's HTTP side; see `trimaran.node.config` for their reasons."""
+    """Timeouts and limits of a gateway's HTTP server. `trimaran.node.config` explains their values."""
 
     request_timeout_ms: int = 10_000
     header_timeout_ms: int = 10_000
     body_timeout_ms: int = 30_000
     connections_max: int = 10_000
     request_bytes_max: int = OPERATION_BYTES_MAX
-    idle_timeout_ms: int = 75_000  # longer than the 60 s proxies keep theirs, so that it is they who close first
+    idle_timeout_ms: int = 75_000  # above the usual 60 s of proxies, so that the proxy closes first
     public_url: str = ""
     trust_forwarded: bool = False
     insecure_listen: bool = False
@@ -82,27 +84,27 @@ class HttpSettings:
 
 
 MESSAGE_ID_MAX = 2**53 - 1
-"""Ids are numbers in JSON, and many clients keep those as doubles."""
+"""Largest message id. Ids are JSON numbers, which many clients store as doubles."""
 SETTINGS = web.AppKey("settings", HttpSettings)
 
 
 def queue_name(request: web.Request, kind_name: str = "queue") -> str:
-    """The queue in the path, or what else has names like queues. Raises `Problem`."""
+    """Return the validated name of the queue, or of another `kind_name` of resource, in the path. Raises `Problem`."""
     name = request.match_info[kind_name]
     check_queue(name, kind_name, kind_name)
     return name
 
 
 def check_queue(name: str, field: str, kind_name: str = "queue") -> None:
-    """Raises `Problem` for what cannot be a queue's name, or that of what else has names like queues."""
+    """Raise `Problem` unless `name` is valid for a queue, or for another `kind_name` of resource with similar names."""
     names, limit = (TOPIC_NAME, 256) if kind_name == "topic" else (QUEUE_NAME, 80)
     if not names.fullmatch(name):
-        remedy = f"Use 1 to {limit} of A-Z a-z 0-9 _ - and, if you like, .fifo at the end."
-        raise invalid(field, f"this is no name for a {kind_name}", remedy, limit)
+        remedy = f"Use 1 to {limit} of A-Z a-z 0-9 _ - and, optionally, .fifo at the end."
+        raise invalid(field, f"this is not a valid {kind_name} name", remedy, limit)
 
 
 def path_number(request: web.Request, kind_name: str, remedy: str) -> int:
-    """A message's id or a task's number in the path. Raises `Problem`."""
+    """Return the message id or task number in the path. Raises `Problem`."""
     text = request.match_info[kind_name]
     if not re.fullmatch(r"[0-9]{1,16}", text, re.ASCII) or not 1 <= int(text) <= MESSAGE_ID_MAX:
         raise invalid(kind_name, f"a number from 1 to {MESSAGE_ID_MAX} is needed", remedy, MESSAGE_ID_MAX)
@@ -110,7 +112,7 @@ def path_number(request: web.Request, kind_name: str, remedy: str) -> int:
 
 
 def integer(request: web.Request, name: str, default: int, lowest: int, highest: int) -> int:
-    """An integer of the query string. Raises `Problem`."""
+    """Return an integer query parameter. Raises `Problem`."""
     text = request.query.get(name)
     if text is None:
         return default
@@ -120,24 +122,26 @@ def integer(request: web.Request, name: str, default: int, lowest: int, highest:
 
 
 def choice(request: web.Request, name: str, *choices: str) -> str:
-    """One of the words that are allowed in the query string; the first without any. Raises `Problem`."""
+    """Return a query parameter that must be one of `choices`; the first is the default. Raises `Problem`."""
     text = request.query.get(name, choices[0])
     if text not in choices:
-        raise invalid(name, f"one of {', '.join(choices)} is needed", f"Leave it out: that is {choices[0]}.")
+        raise invalid(name, f"one of {', '.join(choices)} is needed", f"Omit it to use the default, {choices[0]}.")
     return text
 
 
 def media_type(request: web.Request) -> str:
-    """The media type of the request's body. The two that are usual are known without parsing."""
+    """Return the media type of the request body. The two common types are recognized without parsing the header."""
     header = request.headers.get("Content-Type")
     return header if header in (JSON, MSGPACK) else request.content_type
 
 
 async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX) -> bytes:
-    """The request's body, within its size and its time. Raises `Problem`."""
+    """Read the request body within the size limit and the body timeout. Raises `Problem`."""
     encodings = request.headers.getall("Content-Encoding", None)
     if encodings and {each.strip() for each in ",".join(encodings).lower().split(",")} - {"identity", ""}:
-        raise _unreadable("Compressed bodies are not read.", "Send the body as it is, without Content-Encoding.")
+        raise _unreadable(
+            "Compressed bodies are not supported.", "Send the body uncompressed, without Content-Encoding."
+        )
     try:
         if request.content.is_eof():
             body = await request.read()
@@ -153,7 +157,7 @@ async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX)
 
 
 async def _read_within(request: web.Request, limit: int) -> bytes:
-    """A body of which not all has come yet, if the gateway has room for it."""
+    """Read a body that is still arriving, and reserve memory for it."""
     reservation, length = reservation_of(request), request.content_length
     if length is not None:
         if length > limit:
@@ -167,36 +171,36 @@ async def _read_within(request: web.Request, limit: int) -> bytes:
             raise too_large(limit)
         if length is None and not reservation.resize(len(body)):
             raise reservation.refusal()
-    request._read_bytes = bytes(body)  # where aiohttp keeps it
+    request._read_bytes = bytes(body)  # aiohttp's cache of the body
     return request._read_bytes
 
 
 def _too_slow(limit_ms: int) -> Problem:
     remedy = "Send it again in smaller batches, or over a faster connection."
     more: dict[str, Any] = {"limit": limit_ms, "remedy": remedy}
-    return Problem(408, "slow-body", "The body came too slowly", f"It took more than {limit_ms} ms.", **more)
+    return Problem(408, "slow-body", "The request body timed out", f"It did not arrive in {limit_ms} ms.", **more)
 
 
 def too_large(limit: int) -> Problem:
-    """The problem of a request that carries more than `limit` bytes."""
-    return invalid("$", f"at most {limit} bytes are read", "Send smaller batches.", limit, 413)
+    """Return the problem for a request of more than `limit` bytes."""
+    return invalid("$", f"a request may have at most {limit} bytes", "Send smaller batches.", limit, 413)
 
 
 async def read(request: web.Request, kind: type[_W]) -> _W:
-    """The request's body as a `kind`. Nothing at all is taken for {}. Raises `Problem`."""
+    """Decode the request body as a `kind`. An empty body counts as {}. Raises `Problem`."""
     return await read_either(request, kind, kind)
 
 
 async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) -> _W | _P:
-    """The request's body as a `kind`, in msgpack as a `packed`. Nothing at all is taken for {}. Raises `Problem`."""
+    """Decode the request body as a `kind` if JSON, or a `packed` if msgpack. Empty counts as {}. Raises `Problem`."""
     data = await read_bytes(request, getattr(kind, "encoded_bytes_max", REQUEST_BODY_BYTES_MAX))
     form = media_type(request)
     if not data:
         return parse(data, kind)
     if form != JSON and form != MSGPACK:
-        # Anything else is refused, not guessed: what a browser sends to a foreign site without asking is not JSON.
+        # Never guess the type: browsers send other types across sites without a preflight request, but not JSON.
         content_type = request.headers.get("Content-Type", "A body without a Content-Type")[:_ECHO_CHARACTERS_MAX]
-        content_type = content_type.encode(errors="replace").decode()  # a header may be any bytes
+        content_type = content_type.encode(errors="replace").decode()  # a header may contain arbitrary bytes
         raise _unreadable(f"{content_type} cannot be read.", f"Send {JSON} or {MSGPACK}.")
     wanted = kind if form == JSON else packed
     if len(data) <= INLINE_BYTES:
@@ -206,19 +210,19 @@ async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) ->
         decoded = await request.app[DECODER].read(request, wanted, parse_as, data, name, form)
     else:
         decoded = parse(data, wanted, form)
-    await asyncio.sleep(0)  # it took some time, and so will what follows
+    await asyncio.sleep(0)  # yield between decoding and handling, which are both slow for a large body
     return decoded
 
 
 def parse_as(data: bytes, name: str, form: str) -> msgspec.Struct:
-    """The data as the kind of this module and name. Raises `Problem`."""
+    """Decode `data` as the type named `module:class`. This runs in the decoder process. Raises `Problem`."""
     module, _, kind = name.partition(":")
     found: msgspec.Struct = parse(data, getattr(importlib.import_module(module), kind), form)
     return found
 
 
 def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
-    """The data as a `kind`; in JSON no member stands twice. Nothing at all is taken for {}. Raises `Problem`."""
+    """Decode `data` as a `kind`, and reject duplicate JSON members. Empty data counts as {}. Raises `Problem`."""
     if not data:
         return _decoded(b"{}", kind, msgspec.json)
     if form == MSGPACK:
@@ -240,9 +244,11 @@ def json_in_utf8(data: bytes) -> bytes:
 
 
 def prepare() -> None:
-    """Make the decoders of all requests: it takes some ms for the larger ones, which the first to ask need not wait."""
+    """Build the decoders of all request types at startup. The larger ones take a few ms, which would delay a
+    request.
+    """
     kinds = [RequestBody]
-    for kind in kinds:  # which grows meanwhile
+    for kind in kinds:  # the list grows during the loop
         kinds += kind.__subclasses__()
         _decoder(kind, msgspec.json)
         _decoder(kind, msgspec.msgpack)
@@ -271,17 +277,17 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
 def _malformed(error: msgspec.ValidationError) -> Problem:
     message, _, where = str(error).partition(" - at ")
     path, limit = _PATH.search(where), _LIMIT.search(message)
-    remedy = "See /openapi.json for what is expected."
+    remedy = "See /openapi.json for the expected format."
     if where.endswith(".body`") and message.startswith("Expected `str`"):
-        remedy = "Give a text as body, or any JSON value as body_json."
+        remedy = "Give a string as body, or any JSON value as body_json."
     return invalid(path[0] if path else "$", message[:_ECHO_CHARACTERS_MAX], remedy, int(limit[1]) if limit else None)
 
 
 def _may_repeat_members(data: bytes, members: int) -> bool:
-    """Whether JSON of `members` different members could hold more: a bound that costs a few passes of `count`.
+    """Whether JSON with `members` distinct members could contain duplicates. This costs only a few `count` calls.
 
-    Every member has a colon, and before it, but for spaces, a quote that no backslash escapes. Colons behind an escaped
-    quote are text, unless that backslash is itself escaped.
+    Every member has a colon that follows an unescaped quote, or whitespace. A colon after an escaped quote is part of a
+    string, unless the backslash is itself escaped.
     """
     if data.count(b":") <= members:
         return False
@@ -293,7 +299,7 @@ def _may_repeat_members(data: bytes, members: int) -> bool:
 
 def _refuse_repeated_members(data: bytes) -> None:
     try:
-        # Numbers stay texts: here they are nobody's concern, and Python does not read the longest.
+        # Leave numbers as strings: their values do not matter here, and Python refuses to parse very long integers.
         json.loads(data, object_pairs_hook=_refuse_repeated, parse_int=str, parse_float=str)
     except RecursionError:
         raise too_deep() from None
@@ -303,7 +309,7 @@ def _refuse_repeated(members: list[tuple[str, Any]]) -> None:
     seen: set[str] = set()
     for name, _ in members:
         if name in seen:
-            raise invalid("$", f"the member {name[:_ECHO_CHARACTERS_MAX]!r} stands twice", "Name each member once.")
+            raise invalid("$", f"the member {name[:_ECHO_CHARACTERS_MAX]!r} occurs twice", "Name each member once.")
         seen.add(name)
 
 
@@ -312,7 +318,7 @@ def _unreadable(detail: str, remedy: str) -> Problem:
 
 
 def idempotency_key(request: web.Request) -> str | None:
-    """The Idempotency-Key, if there is one. Raises `Problem`."""
+    """Return the Idempotency-Key, or None. Raises `Problem`."""
     header = request.headers.get("Idempotency-Key")
     if header is None:
         return None
@@ -323,7 +329,7 @@ def idempotency_key(request: web.Request) -> str | None:
 
 
 class KeyScope:
-    """The parts of a head to which an Idempotency-Key is bound."""
+    """The parts of a request head to which an Idempotency-Key is bound."""
 
     __slots__ = ("_event", "_target")
 
@@ -333,25 +339,25 @@ class KeyScope:
         self._event = "".join(sorted(event)).encode(errors="surrogateescape")
 
     def name(self, key: str, owner: str) -> bytes:
-        """Digest the key with method, path and `owner`, the access key."""
+        """Hash the key together with the method, the path and `owner`, the access key."""
         return hashlib.blake2b(owner.encode() + self._target + key.encode(), digest_size=16).digest()
 
     def fingerprint(self, body: bytes) -> bytes:
-        """Digest the whole request."""
+        """Hash the whole request."""
         whole = hashlib.blake2b(self._target + self._event, digest_size=16)
         whole.update(body)
         return whole.digest()
 
 
 async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes, bytes]:
-    """Name and fingerprint of a request under this Idempotency-Key (`KeyScope`)."""
+    """Return the name and the fingerprint of a request with this Idempotency-Key. See `KeyScope`."""
     scope, body = KeyScope(request), await read_bytes(request)
     whole = await asyncio.to_thread(scope.fingerprint, body) if len(body) > INLINE_BYTES else scope.fingerprint(body)
     return scope.name(key, owner), whole
 
 
 def wants_msgpack(request: web.Request) -> bool:
-    """Whether the answer should be msgpack: asked for by Accept, or, without one, by the request's own type."""
+    """Whether to respond in msgpack. `Accept` decides; if it allows any type, the request's own type does."""
     accept = request.headers.get("Accept", "*/*")
     if ";" in accept:
         wildcards = ("application/*", "*/*")
@@ -361,12 +367,12 @@ def wants_msgpack(request: web.Request) -> bool:
 
 
 def response_type(request: web.Request) -> str:
-    """The media type in which the client wants its answer."""
+    """Return the media type that the client wants for the response."""
     return MSGPACK if wants_msgpack(request) else JSON
 
 
 def encode(document: Any, form: str) -> bytes | ChunkedJson:
-    """Encode the document of an answer, unless that was done in pieces."""
+    """Encode a response document, unless it is already encoded in chunks."""
     if form == MSGPACK:
         return msgspec.msgpack.encode(document)
     return document if type(document) is ChunkedJson else msgspec.json.encode(document)
@@ -375,7 +381,7 @@ def encode(document: Any, form: str) -> bytes | ChunkedJson:
 def respond(
     request: web.Request, document: Any, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> web.Response:
-    """`document` in the form the client wants, perhaps with further headers."""
+    """Return a response with `document` in the format that the client wants, and any further `headers`."""
     form = response_type(request)
     response = web.Response(status=status, body=encode(document, form), headers=RESPONSE_HEADERS[form])
     if headers:
@@ -384,5 +390,5 @@ def respond(
 
 
 def respond_json(document: Any, status: int = 200) -> web.Response:
-    """`document` as JSON, whatever the client wants."""
+    """Return a JSON response, regardless of `Accept`."""
     return web.Response(status=status, body=encode(document, JSON), headers=RESPONSE_HEADERS[JSON])

@@ -1,7 +1,7 @@
-"""A server that waits for nobody for ever: deadlines for a request's head and for reading answers, and caps.
+"""The HTTP server, which adds connection limits, deadlines and a memory budget to aiohttp.
 
-aiohttp by itself gives up on a connection only when it is idle. The deadlines are kept at the one place where bytes
-come and go, the connection's protocol; the body's deadline is where bodies are read (`api.http.request`).
+aiohttp itself only times out idle connections. `api.http.connection` enforces the deadlines for receiving a request
+head and for sending a response. `api.http.request` enforces the deadline for the body.
 """
 
 from __future__ import annotations
@@ -23,14 +23,13 @@ from trimaran.api.http.request import HttpSettings
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
 READ_BUFFER_BYTES = 64 * 1024
-"""Of a body that nobody reads yet, twice as much is taken from the kernel, and what came with it."""
+"""aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
 
 
 class GuardedServer(web.Server):
-    """Makes a guarded connection of every one that is accepted.
+    """Creates a `Connection` for each accepted socket, and limits their number.
 
-    `clients` are the connections that have somebody at their other end; aiohttp's own list keeps one that was lost
-    until its task has ended.
+    `clients` are the connections that are still open. aiohttp's own list keeps a lost connection until its task ends.
     """
 
     def __init__(
@@ -52,13 +51,13 @@ class GuardedServer(web.Server):
         self._refusals = RateLimitedWarning("client connections refused")
 
     def admit(self, address: str) -> Problem | None:
-        """Count one more connection from there, or tell why there must not be one."""
+        """Count a new connection from `address`, or return the problem if it would exceed a limit."""
         limit, address_limit = self.settings.connections_max, self.settings.connections_per_address_max
         if len(self.clients) >= limit:
-            problem = _too_many(503, f"This node serves {limit} connections at a time.", limit, "Ask another node.")
+            problem = _too_many(503, f"This node serves {limit} connections at a time.", limit, "Use another node.")
         elif self._addresses[address] >= address_limit:
-            detail = f"This node serves {address_limit} connections of one address at a time."
-            problem = _too_many(429, detail, address_limit, "Use connections again, or close those that are idle.")
+            detail = f"This node serves {address_limit} connections per address at a time."
+            problem = _too_many(429, detail, address_limit, "Reuse connections, or close idle ones.")
         else:
             self._addresses[address] += 1
             self.meter.connections += 1
@@ -68,14 +67,14 @@ class GuardedServer(web.Server):
         return problem
 
     def release(self, address: str) -> None:
-        """A connection from there that was admitted is gone."""
+        """Stop counting an admitted connection from `address`."""
         self.meter.connections -= 1
         self._addresses[address] -= 1
         if not self._addresses[address]:
             del self._addresses[address]
 
     def __call__(self) -> RequestHandler:
-        """One connection's protocol."""
+        """Create the protocol for a new connection."""
         return Connection(self, loop=self._loop, **self._kwargs)
 
 
@@ -85,7 +84,7 @@ def _too_many(status: int, detail: str, limit: int, remedy: str) -> Problem:
 
 
 class GuardedRunner(web.AppRunner):
-    """Runs an application behind a `GuardedServer`."""
+    """Runs an application on a `GuardedServer`."""
 
     def __init__(
         self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, shortcuts: Shortcuts
@@ -103,7 +102,7 @@ class GuardedRunner(web.AppRunner):
             self._drain,
             self._meter,
             self._shortcuts,
-            handler_cancellation=True,  # a client that goes away ends its long poll
+            handler_cancellation=True,  # a disconnect cancels the client's long poll
             access_log=None,
             auto_decompress=False,
             read_bufsize=READ_BUFFER_BYTES,

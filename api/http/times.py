@@ -1,4 +1,4 @@
-"""Times as HTTP tells them: RFC 3339, UTC, with milliseconds."""
+"""Timestamps in the HTTP API: RFC 3339 in UTC, with milliseconds."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 @lru_cache(maxsize=1024)
 def timestamp(at_ms: int) -> str:
-    """A cluster time as text."""
+    """Format a cluster time."""
     return f"{_second(at_ms // 1000)}.{at_ms % 1000:03d}Z"
 
 
@@ -25,7 +25,7 @@ def _second(at_s: int) -> str:
 
 
 def read_time(text: str, field: str) -> int:
-    """The cluster time (milliseconds) that a text says. Raises `Problem`."""
+    """Parse a timestamp into cluster time in milliseconds. Raises `Problem`."""
     try:
         at = parse_time(text)
     except ValueError as error:
@@ -33,5 +33,5 @@ def read_time(text: str, field: str) -> int:
     at_ms = (at - _EPOCH) // _MILLISECOND
     if not 0 < at_ms <= TIME_END_MS:
         remedy = f"Choose a time between 1970 and {timestamp(TIME_END_MS)}."
-        raise invalid(field, "this time is too far away", remedy, TIME_END_MS)
+        raise invalid(field, "this time is out of range", remedy, TIME_END_MS)
     return at_ms

@@ -14,7 +14,7 @@ class AddressError(ValueError):
 
 
 class Address(NamedTuple):
-    """Where to listen or to connect."""
+    """A host and port to listen on or connect to."""
 
     host: str
     port: int
@@ -35,7 +35,9 @@ class Address(NamedTuple):
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it. A name other than localhost is taken for one others can reach."""
+        """Whether only this machine can reach the address. Any name other than localhost counts as reachable by
+        others.
+        """
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
