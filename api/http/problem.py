@@ -166,7 +166,7 @@ def quota_detail(refusal: Refused) -> str:
     """Describe an exceeded quota: its owner, the resource, the usage and the limit."""
     what = refusal.detail.replace("_", " ")
     if refusal.code == refusals.SHARE_EXCEEDED:
-        return f"{refusal.queue} has created {refusal.used} {what}, at least as many as remain for all other keys."
+        return f"{refusal.queue} has created {refusal.used} {what}, and at most as many remain."
     return f"{refusal.queue} has {refusal.used} {what}, and its quota is {refusal.limit}."
 
 

@@ -212,10 +212,10 @@ EXAMPLES: tuple[Example, ...] = (
         409,
         {
             "type": "urn:trimaran:stale-receipt",
-            "title": "A receipt is stale: nothing was done",
+            "title": "A receipt is stale, so the request had no effect",
             "status": 409,
             "detail": "$.nacks[0].receipts[0]: the receipt no longer holds the message.",
-            "remedy": "Leave it out, and receive the message again.",
+            "remedy": "Remove that receipt, and receive the message again.",
             "field": "$.nacks[0].receipts[0]",
             "stale": ["$.nacks[0].receipts[0]"],
         },

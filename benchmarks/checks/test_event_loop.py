@@ -9,12 +9,12 @@ from aiohttp import ClientSession
 
 from benchmarks.checks.served import Served, served
 from benchmarks.slowness import slowness
-from tests.api import large_answers, large_requests
+from tests.api import large_requests, large_responses
 
 HOLD_S_MAX = 0.05
 TRIES = 3
 """Other programs share the processor's caches, and make any one try dearer; none makes it cheaper."""
-ATTACKS = large_requests.ATTACKS | large_answers.ATTACKS
+ATTACKS = large_requests.ATTACKS | large_responses.ATTACKS
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.checks.served import served
-from tests.api.test_traffic import ADMIN, BUDGET, OTHER, SECRET, fill_queue, flood_with_keys, flood_without_keys
+from tests.api.test_memory_budget import ADMIN, BUDGET, OTHER, SECRET, fill_queue, flood_with_keys, flood_without_keys
 from tests.cluster.network.certs import Authority
 from tests.processes.nodes import Cluster
 from tests.processes.test_tls import TlsCluster, attack_wave, attacks, undisturbed_load

@@ -15,7 +15,7 @@ __all__ = ["recorded"]
 
 @pytest.fixture(autouse=True)
 def always_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Read all queues whenever they are asked for: how long they are kept depends on how busy the machine is."""
+    """Disable the queue table's cache, whose lifetime depends on the machine's load."""
     monkeypatch.setattr(queue_table, "REUSE_FACTOR", 0)
     monkeypatch.setattr(queue_table, "SLOW_S", math.inf)
     monkeypatch.setattr(flow_history, "READ_TIMEOUT_S", 60)

@@ -1,4 +1,4 @@
-"""A cluster of one, in the same process: the real rules over the store in memory, one operation an entry."""
+"""An in-process single-node cluster: the real state machine on a memory store, with one operation per log entry."""
 
 from __future__ import annotations
 
@@ -48,7 +48,10 @@ START_MS = 1_700_000_000_000
 
 
 class FakeClient(ClusterClient):
-    """`fails_with`: what the next operations run into. `asked`: every operation, in order. `now_ms`: cluster time."""
+    """A cluster client that applies operations directly.
+
+    `fails_with`: the error that operations raise. `asked`: all submitted operations, in order. `now_ms`: cluster time.
+    """
 
     has_old_idempotency_keys = False
 
@@ -92,7 +95,7 @@ class FakeClient(ClusterClient):
         return await self._receive(operation, receive)
 
     async def _receive(self, operation: Operation, receive: Receive) -> Reply:
-        """Hold the receive until there is something; nobody waits for the time to be over here."""
+        """Wait until the receive gets messages. Long polls never time out here."""
         try:
             async with self._sent:
                 while True:
@@ -112,7 +115,7 @@ class FakeClient(ClusterClient):
             raise
 
     def access_index(self) -> int | None:
-        """As the leader says; None: there is none."""
+        """Return the index of the last change to the access keys; None if there is no leader."""
         return access_changed_index(self.store) if self.has_leader else None
 
     def _wait_ms(self, receive: Receive) -> int:
@@ -138,7 +141,7 @@ class FakeClient(ClusterClient):
         return Reply(outcome, memoryview(b""))
 
     def lead(self) -> None:
-        """Take all steps of redrives that are due, and have all times of schedules come."""
+        """Do the leader's background work: run the due redrive steps, and fire the due schedules."""
         while (step := redrive.next_step(self.store, self.now_ms, Budget())) is not None:
             self._write(encode_item(0, 0, step))
         while items := due(self.store, self.now_ms):
@@ -146,7 +149,7 @@ class FakeClient(ClusterClient):
                 self._write(item)
 
     def index_messages(self) -> None:
-        """Put all messages to all filters of consumers."""
+        """Index all messages for the consumers' filters."""
         indexer = Indexer(self.store)
         while indexer.is_due:
             step = indexer.next(Budget())
@@ -163,7 +166,7 @@ class FakeClient(ClusterClient):
         return applied.outcome
 
     def pass_time(self, milliseconds: int) -> None:
-        """Let cluster time pass and do what is due."""
+        """Advance cluster time, and run the work that is due."""
         self.now_ms += milliseconds
         self._write(encode_item(0, 0, RunTimers(500)))
         self.lead()
@@ -217,14 +220,14 @@ class FakeClient(ClusterClient):
 
 
 class Gateway:
-    """A served application: `client` behind it, `http` in front of it, `port` for raw sockets."""
+    """A running gateway: `client` is its cluster, `http` a session to it, and `port` is for raw sockets."""
 
     def __init__(self, client: FakeClient, server: HttpServer, port: int, http: ClientSession) -> None:
         self.client, self.port, self.http, self.tables = client, port, http, server.tables
         self.stop, self.drain, self._server = server.close, server._drain, server
 
     def connect(self, transport: asyncio.BaseTransport) -> asyncio.Protocol:
-        """The protocol of a new connection, as the loop makes it."""
+        """Create the protocol for a new connection, as the event loop would."""
         factory = self._server._runner.server
         assert factory is not None
         protocol = factory()
@@ -233,13 +236,13 @@ class Gateway:
 
     @property
     def budget(self) -> MemoryBudget:
-        """What may be under way here."""
+        """The gateway's memory budget."""
         served = self._server._runner.server
         assert isinstance(served, GuardedServer)
         return served.budget
 
     def busy_connections(self) -> int:
-        """Connections whose client does not read what it asked for."""
+        """Count the connections whose client does not read its response."""
         served = self._server._runner.server
         return 0 if served is None else sum(connection.writing_paused for connection in served.connections)
 
@@ -253,7 +256,7 @@ async def gateway(client: FakeClient | None = None, *around: Middleware, **setti
         try:
             yield Gateway(client, server, port, http)
         finally:
-            await http.close()  # first: a server that stops waits a moment for those who are still there
+            await http.close()  # first, because a stopping server waits briefly for open connections
             await server.close()
 
 

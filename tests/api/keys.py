@@ -1,4 +1,4 @@
-"""A served gateway with access keys."""
+"""A test gateway with access keys."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ SEAL = Path(_PLACE.name) / sealing.SEAL_KEY
 
 @asynccontextmanager
 async def keyed_gateway(**settings: Any) -> AsyncIterator[Gateway]:
-    """A gateway that has a seal key."""
+    """Start a gateway that has a seal key."""
     sealing.make(SEAL)
     async with gateway(**{"seal_key": SEAL} | settings) as opened:
         yield opened
 
 
 def make_key(node: Gateway | FakeClient, key_id: str, secret: str, role: str, *queues: str) -> None:
-    """Make a key as another gateway would."""
+    """Create an access key directly in the store, as another gateway would."""
     client = node if isinstance(node, FakeClient) else node.client
     sealed = sealing.Sealer(sealing.read(SEAL)).seal(key_id, secret)
     made = CreateAccessKey(key_id, sealed, [role], list(queues or ["*"]))
@@ -35,5 +35,5 @@ def make_key(node: Gateway | FakeClient, key_id: str, secret: str, role: str, *q
 
 
 def basic(key_id: str, secret: str) -> str:
-    """The Authorization header of HTTP Basic."""
+    """Return the Authorization header for HTTP Basic."""
     return "Basic " + b64encode(f"{key_id}:{secret}".encode()).decode()

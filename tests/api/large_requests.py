@@ -1,4 +1,4 @@
-"""Requests that would hold up a gateway if it read them as they come: each sends one to where `url` is, and waits."""
+"""Requests that would block a gateway if it decoded them inline. Each scenario sends one to `url`, and waits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from aiohttp import ClientSession
 Attack = Callable[[str], Awaitable[int]]
 MIB = 1024 * 1024
 WHOLE, MANY = 16 * MIB - 2000, 4 * MIB
-"""Bytes of the largest request, nearly; and of one that has very many values."""
+"""The size of a request just below the limit, and of a request with very many values."""
 
 
 def _post(path: str, make: Callable[[], bytes], kind: str = "application/json", **headers: str) -> Attack:
@@ -36,7 +36,7 @@ def _attributes(count: int) -> bytes:
 
 
 def _packed(value: bytes) -> bytes:
-    """A message with an attribute that is a list of as many such values as there is room for."""
+    """Return a message with an attribute that lists as many copies of the value as fit."""
     return b"\x82\xa4body\xa1x\xaaattributes\x81\xa1a\xdd" + MANY.to_bytes(4) + value * MANY
 
 
@@ -84,7 +84,7 @@ ATTACKS: dict[str, Attack] = {
 
 
 async def large_answers(url: str) -> int:
-    """Read messages whose text takes long to encode."""
+    """Read messages whose text is slow to encode."""
     async with ClientSession(url) as http:
         for _ in range(8):
             content = msgspec.json.encode({"body": "\n" * 90_000})

@@ -1,4 +1,4 @@
-"""Who is let in by the native API, and to what; and by both, what a key's roles and patterns allow."""
+"""Authentication in the native API, and authorization by roles and patterns in all APIs."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ FROM_A_PROXY = {"X_Forwarded_For": "203.0.113.9"}
 
 @pytest.fixture
 async def node() -> AsyncIterator[Gateway]:
-    """A gateway with a queue called jobs and an admin's key."""
+    """A gateway with a queue called jobs and an admin key."""
     async with keyed_gateway() as opened:
         await ask(opened, "PUT", "/v1/queues/jobs", {})
         make_key(opened, ADMIN, SECRET, "admin")
@@ -58,7 +58,7 @@ async def asked(node: Gateway, key_id: str, method: str, path: str, content: Any
 # --- without keys -----------------------------------------------------------------------------------------------------
 
 
-async def test_without_keys_only_this_machine_is_let_in() -> None:
+async def test_keyless_cluster_serves_only_this_machine() -> None:
     async with gateway() as node:
         assert (await ask(node, "GET", "/v1/queues")).status == 200
         refused = await ask(node, "GET", "/v1/queues", **FROM_A_PROXY)
@@ -68,7 +68,7 @@ async def test_without_keys_only_this_machine_is_let_in() -> None:
         assert (await ask(node, "GET", "/readyz", **FROM_A_PROXY)).status == 200
 
 
-async def test_a_node_may_be_told_to_let_in_everybody_while_there_are_no_keys() -> None:
+async def test_insecure_listen_serves_everyone_while_there_are_no_keys() -> None:
     async with keyed_gateway(insecure_listen=True) as node:
         assert (await ask(node, "GET", "/v1/queues", **FROM_A_PROXY)).status == 200
         make_key(node, ADMIN, SECRET, "admin")
@@ -78,7 +78,7 @@ async def test_a_node_may_be_told_to_let_in_everybody_while_there_are_no_keys() 
 # --- with keys --------------------------------------------------------------------------------------------------------
 
 
-async def test_a_page_of_another_site_uses_no_secret_that_a_browser_remembers(node: Gateway) -> None:
+async def test_cross_site_request_cannot_use_cached_basic_credentials(node: Gateway) -> None:
     await asked(node, ADMIN, "PUT", "/v1/queues/jobs", {})
     own = f"http://127.0.0.1:{node.port}"
     for method, path in (("POST", "/v1/queues/jobs/purge"), ("GET", "/receive_message"), ("POST", "/v1/transactions")):
@@ -90,9 +90,9 @@ async def test_a_page_of_another_site_uses_no_secret_that_a_browser_remembers(no
     assert (await asked(node, ADMIN, "GET", "/v1/queues/jobs/messages", Sec_Fetch_Site="none")).status == 200, "typed"
 
 
-async def test_with_a_key_everybody_must_come_with_one(node: Gateway) -> None:
+async def test_authentication_is_required_once_a_key_exists(node: Gateway) -> None:
     refused = await ask(node, "GET", "/v1/queues")
-    assert (refused.status, refused["detail"]) == (401, "The request comes without a key.")
+    assert (refused.status, refused["detail"]) == (401, "The request has no access key.")
     assert "HTTP Basic" in refused["remedy"]
     assert refused.headers["WWW-Authenticate"] == 'Basic realm="trimaran"'
     assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
@@ -118,9 +118,9 @@ async def test_with_a_key_everybody_must_come_with_one(node: Gateway) -> None:
         "AWS4-HMAC-SHA256 Credential=a/20260101/b/c/aws4_request, SignedHeaders=host, Signature=a",
     ],
 )
-async def test_credentials_that_are_none_are_refused(node: Gateway, authorization: str) -> None:
+async def test_invalid_credentials_are_refused(node: Gateway, authorization: str) -> None:
     refused = await ask(node, "GET", "/v1/queues", Authorization=authorization)
-    assert (refused.status, refused["title"]) == (401, "It is not known who asks")
+    assert (refused.status, refused["title"]) == (401, "Authentication failed")
 
 
 async def test_secrets_are_compared_in_constant_time(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,7 +136,7 @@ async def test_secrets_are_compared_in_constant_time(node: Gateway, monkeypatch:
     assert compared == [(b"x", SECRET.encode()), (b"x", b"")]
 
 
-async def test_sign_ins_that_fail_are_counted_logged_and_slowed_and_lock_nobody_out(
+async def test_failed_sign_ins_are_counted_logged_and_delayed_without_lockout(
     node: Gateway, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waited: list[float] = []
@@ -163,7 +163,7 @@ async def test_sign_ins_that_fail_are_counted_logged_and_slowed_and_lock_nobody_
 
 
 @pytest.mark.parametrize("spoil", [{}, {"data": b'{"body":"b"}'}, {"secret": "forged"}, {"service": "sqs"}])
-async def test_a_request_may_be_signed_instead(node: Gateway, spoil: dict[str, Any]) -> None:
+async def test_signature_authenticates_a_native_request(node: Gateway, spoil: dict[str, Any]) -> None:
     body = b'{"body":"a"}'
     url = f"http://127.0.0.1:{node.port}/v1/queues/jobs/messages"
     request = AWSRequest("POST", url, headers={"Content-Type": "application/json"}, data=body)
@@ -177,7 +177,7 @@ async def test_a_request_may_be_signed_instead(node: Gateway, spoil: dict[str, A
 # --- rights -----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_route_that_was_forgotten_is_an_admins(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_route_without_a_listed_right_requires_admin(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     make_key(node, PRODUCER, SECRET, "manager")
     monkeypatch.delitem(RIGHTS, ("GET", "/v1/queues"))
     assert (await asked(node, PRODUCER, "GET", "/v1/queues")).status == 403
@@ -185,14 +185,14 @@ async def test_a_route_that_was_forgotten_is_an_admins(node: Gateway, monkeypatc
 
 
 class Names(dict[str, str]):
-    """What stands in paths; 1 for whatever is not known here."""
+    """Values for path parameters; any other parameter is 1."""
 
     def __missing__(self, name: str) -> str:
         return "1"
 
 
 @pytest.mark.parametrize("role", ROLES)
-async def test_a_role_opens_the_routes_of_its_rights_on_its_queues(node: Gateway, role: str) -> None:
+async def test_role_allows_the_routes_of_its_rights_on_its_queues(node: Gateway, role: str) -> None:
     mine = "TRIMINEMINEMINEMIN01"
     await asked(node, ADMIN, "PUT", "/v1/queues/default", {})
     make_key(node, mine, SECRET, role, *(["*"] if role == "admin" else ["default", "j*s"]))
@@ -209,23 +209,23 @@ async def test_a_role_opens_the_routes_of_its_rights_on_its_queues(node: Gateway
             assert (status == 403) != may, (method, where, status)
 
 
-async def test_what_is_refused_is_told(node: Gateway) -> None:
+async def test_forbidden_response_names_the_key_and_the_missing_right(node: Gateway) -> None:
     make_key(node, PRODUCER, SECRET, "producer", "orders-*")
     refused = await asked(node, PRODUCER, "POST", "/v1/queues/jobs/messages", {"body": "a"})
     assert (refused.status, refused["type"]) == (403, "urn:trimaran:forbidden")
-    assert refused["detail"] == f"{PRODUCER}, producer of orders-*, has not the right to send on jobs."
+    assert refused["detail"] == f"{PRODUCER}, producer of orders-*, lacks the right to send on jobs."
     assert "trimaran keys create" in refused["remedy"]
     assert Send not in map(type, node.client.asked)
 
 
-async def test_a_queue_named_in_a_body_counts_too(node: Gateway) -> None:
-    """A manager must not have the cluster send dead letters to where he may not send."""
+async def test_authorization_covers_queues_named_in_the_body(node: Gateway) -> None:
+    """A manager must not route dead letters to a queue to which it cannot send."""
     make_key(node, PRODUCER, SECRET, "manager", "jobs", "jobs-dead")
     assert (await asked(node, PRODUCER, "PUT", "/v1/queues/jobs", {"dead_letter_queue": "others"})).status == 403
     assert (await asked(node, PRODUCER, "PUT", "/v1/queues/jobs", {"dead_letter_queue": "jobs-dead"})).status == 200
 
 
-async def test_of_a_list_everyone_sees_their_own(node: Gateway) -> None:
+async def test_listing_shows_only_the_queues_of_the_key(node: Gateway) -> None:
     for number in range(10):
         for name in (f"a-{number}", f"b-{number}"):
             await asked(node, ADMIN, "PUT", f"/v1/queues/{name}", {})
@@ -240,14 +240,14 @@ def grant(role: str, *queues: str) -> Grant:
     return Grant(AccessKey("ID", SECRET, (role,), queues))
 
 
-def test_a_key_is_shown_without_its_secret() -> None:
+def test_access_key_repr_omits_the_secret() -> None:
     shown = repr(grant("producer", "jobs"))
     assert "ID" in shown
     assert SECRET not in shown
 
 
 def test_every_operation_needs_a_right() -> None:
-    """Each kind, made of nothing but its names."""
+    """Build one operation of each type, with only its names set."""
     kinds = typing.get_args(AnyOperation)
     assert len(kinds) > 20
     for kind in kinds:
@@ -259,7 +259,7 @@ def test_every_operation_needs_a_right() -> None:
 
 
 def _blank(kind: type[Any]) -> list[Any]:
-    """The least that such an operation must say."""
+    """Return the minimal arguments for an operation of this type."""
     by_name: dict[str, Any] = {
         "settings": {},
         "operation": [4, "q", 1],
@@ -273,7 +273,7 @@ def _blank(kind: type[Any]) -> list[Any]:
     return [by_name.get(field.name, by_type.get(field.type, [])) for field in required]
 
 
-def test_an_operation_needs_the_right_on_each_queue_that_it_names() -> None:
+def test_operation_needs_the_right_on_each_queue_that_it_names() -> None:
     both = Keyed(bytes(16), bytes(16), Transaction([Send("a", 1), Ack("b", [])]))
     assert list(rights.needs(both)) == [Need(Right.SEND, "a"), Need(Right.RECEIVE, "b")]
     assert grant("manager", "a").missing(both) == Need(Right.RECEIVE, "b")
@@ -286,8 +286,8 @@ def test_an_operation_needs_the_right_on_each_queue_that_it_names() -> None:
 SUBMITTING = re.compile(r"(\.submit|\.read_local)\(")
 
 
-def test_operations_reach_the_cluster_only_where_rights_are_asked_for() -> None:
-    """Handlers go through `submit.submit`, `submit.query` and `endpoint._submit`; the key ring asks for itself."""
+def test_operations_reach_the_cluster_only_through_authorization() -> None:
+    """Handlers must use `submit.submit`, `submit.query` or `endpoint._submit`. Only the key cache submits directly."""
     api = Path(access.__file__).parents[1]
     found = {str(path.relative_to(api)) for path in api.rglob("*.py") if re.search(r"CLIENT\]", path.read_text())}
     doors = {"native/submit.py", "access/key_cache.py", "aws/endpoint.py"}
@@ -302,7 +302,7 @@ def fetches(node: Gateway) -> int:
     return sum(type(each) is ListAccessKeys for each in node.client.asked)
 
 
-async def test_keys_are_fetched_when_they_have_changed_and_no_more(node: Gateway) -> None:
+async def test_key_cache_fetches_only_after_a_change(node: Gateway) -> None:
     for _ in range(3):
         assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
     assert fetches(node) == 1
@@ -312,14 +312,14 @@ async def test_keys_are_fetched_when_they_have_changed_and_no_more(node: Gateway
     assert fetches(node) == 2
 
 
-async def test_a_revoked_key_is_refused_with_the_next_request(node: Gateway) -> None:
+async def test_revoked_key_is_refused_on_the_next_request(node: Gateway) -> None:
     make_key(node, PRODUCER, SECRET, "producer")
     assert (await asked(node, PRODUCER, "GET", "/v1/queues")).status == 200
     await FakeClient.submit(node.client, RevokeAccessKey(PRODUCER), timeout_ms=1000)
     assert (await asked(node, PRODUCER, "GET", "/v1/queues")).status == 401
 
 
-async def test_a_receive_that_waits_gets_nothing_with_a_key_that_is_revoked_meanwhile(node: Gateway) -> None:
+async def test_revoked_key_gets_no_messages_from_a_pending_long_poll(node: Gateway) -> None:
     make_key(node, PRODUCER, SECRET, "consumer")
     waiting = asyncio.create_task(asked(node, PRODUCER, "POST", "/v1/queues/jobs/receive", {"wait_ms": 20_000}))
     await node.client.waiting.wait()
@@ -331,7 +331,7 @@ async def test_a_receive_that_waits_gets_nothing_with_a_key_that_is_revoked_mean
     assert [message["attempt"] for message in received["messages"]] == [1]
 
 
-async def test_who_waits_for_a_message_hears_nothing_with_a_key_that_is_revoked_meanwhile(
+async def test_revoked_key_gets_no_result_from_a_pending_completion_wait(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make_key(node, PRODUCER, SECRET, "producer")
@@ -347,13 +347,13 @@ async def test_who_waits_for_a_message_hears_nothing_with_a_key_that_is_revoked_
     assert (await asked(node, PRODUCER, "GET", "/v1/queues/jobs/await?message_id=1")).status == 401
 
 
-async def test_when_the_last_key_is_revoked_it_is_as_before_the_first(node: Gateway) -> None:
+async def test_revoking_the_last_key_restores_keyless_access(node: Gateway) -> None:
     assert (await asked(node, ADMIN, "DELETE", f"/v1/keys/{ADMIN}")).status == 204
     assert (await ask(node, "GET", "/v1/queues")).status == 200
     assert (await ask(node, "GET", "/v1/queues", **FROM_A_PROXY)).status == 401
 
 
-async def test_a_key_made_a_moment_ago_is_found_before_the_leader_has_told_of_it(
+async def test_key_cache_finds_a_new_key_before_the_leader_announces_it(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
@@ -364,15 +364,15 @@ async def test_a_key_made_a_moment_ago_is_found_before_the_leader_has_told_of_it
     assert (await asked(node, PRODUCER, "GET", "/v1/queues")).status == 200, "also just after a stranger was looked for"
 
 
-async def test_strangers_do_not_make_a_gateway_ask_again_and_again(node: Gateway) -> None:
+async def test_key_cache_limits_refetches_for_unknown_keys(node: Gateway) -> None:
     await asked(node, ADMIN, "GET", "/v1/queues")
     answers = await asyncio.gather(*(asked(node, STRANGER, "GET", "/v1/queues") for _ in range(20)))
     assert {answer.status for answer in answers} == {401}
     assert fetches(node) <= 3
 
 
-async def test_without_a_leader_nothing_is_done_by_keys_that_may_have_been_revoked(node: Gateway) -> None:
-    """A copy of the keys must not outlive the majority that could have revoked them; what is held here may be told."""
+async def test_stale_key_cache_allows_no_changes_without_a_leader(node: Gateway) -> None:
+    """Without a majority the cached keys may have been revoked, so they allow only local reads."""
     make_key(node, PRODUCER, SECRET, "producer", "jobs")
     assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
     node.client.has_leader = False
@@ -391,8 +391,8 @@ async def test_without_a_leader_nothing_is_done_by_keys_that_may_have_been_revok
     assert (await ask(node, "GET", "/v1/cluster")).status == 401
 
 
-async def test_a_blank_replica_that_knows_no_keys_lets_nobody_change_anything(node: Gateway) -> None:
-    """What it has is nothing, and that may be told; what it asks of the cluster, the cluster's keys decide."""
+async def test_empty_replica_without_keys_allows_no_changes(node: Gateway) -> None:
+    """Its empty state may be read, but the cluster's keys decide about requests that reach the cluster."""
     node.client.has_leader = False
     blank = FakeClient()
     node.client.read_local = blank.read_local  # type: ignore[method-assign]
@@ -406,7 +406,7 @@ async def test_a_blank_replica_that_knows_no_keys_lets_nobody_change_anything(no
 # --- the resource -----------------------------------------------------------------------------------------------------
 
 
-async def test_a_key_is_made_shown_without_its_secret_and_revoked() -> None:
+async def test_access_key_is_created_listed_without_its_secret_and_revoked() -> None:
     async with keyed_gateway() as node:
         made = await ask(node, "POST", "/v1/keys", {"roles": ["admin"], "note": "ops"})
         assert made.status == 201
@@ -437,8 +437,8 @@ async def test_a_key_is_made_shown_without_its_secret_and_revoked() -> None:
         assert (await ask(node, "GET", f"/v1/keys/{other['id']}", **own)).status == 404
 
 
-async def test_a_repeated_request_tells_the_same_secret_again() -> None:
-    """The first answer may have been lost, and the node that is asked again has thrown other dice."""
+async def test_access_key_creation_retry_returns_the_same_secret() -> None:
+    """The first response may have been lost, and the retried request generates another random secret."""
     async with keyed_gateway() as node:
         wish = {"roles": ["admin"]}
         one = await ask(node, "POST", "/v1/keys", wish, Idempotency_Key="k")
@@ -462,27 +462,27 @@ async def test_a_repeated_request_tells_the_same_secret_again() -> None:
         ({"roles": ["admin"], "note": "x" * 129}, "$.note"),
     ],
 )
-async def test_what_is_no_key_is_refused(wish: dict[str, Any], field: str) -> None:
+async def test_access_key_with_invalid_fields_is_refused(wish: dict[str, Any], field: str) -> None:
     async with keyed_gateway() as node:
         refused = await ask(node, "POST", "/v1/keys", wish)
         assert (refused.status, refused["field"]) == (400, field)
         assert not node.client.asked
 
 
-async def test_the_first_key_is_an_admins() -> None:
+async def test_first_access_key_must_be_an_admin_key() -> None:
     async with keyed_gateway() as node:
         refused = await ask(node, "POST", "/v1/keys", {"roles": ["manager"]})
         assert (refused.status, refused["type"]) == (409, "urn:trimaran:first-admin")
 
 
-async def test_no_id_of_a_key_is_refused(node: Gateway) -> None:
+async def test_invalid_access_key_id_is_refused(node: Gateway) -> None:
     assert (await asked(node, ADMIN, "GET", "/v1/keys/nope"))["field"] == "key"
 
 
 # --- the seal key -----------------------------------------------------------------------------------------------------
 
 
-async def test_a_node_without_a_seal_key_makes_no_keys(tmp_path: Path) -> None:
+async def test_seal_key_is_required_to_create_access_keys(tmp_path: Path) -> None:
     async with keyed_gateway(seal_key=tmp_path / "seal.key") as node:
         refused = await ask(node, "POST", "/v1/keys", {"roles": ["admin"]})
         assert (refused.status, refused["type"]) == (409, "urn:trimaran:no-seal-key")
@@ -491,7 +491,7 @@ async def test_a_node_without_a_seal_key_makes_no_keys(tmp_path: Path) -> None:
         assert (await ask(node, "POST", "/v1/keys", {"roles": ["admin"]})).status == 201, "it need not be restarted"
 
 
-async def test_a_node_with_another_seal_key_says_so_and_lets_nobody_in(tmp_path: Path) -> None:
+async def test_wrong_seal_key_is_reported_and_authenticates_no_one(tmp_path: Path) -> None:
     sealing.make(tmp_path / "seal.key")
     async with keyed_gateway(seal_key=tmp_path / "seal.key") as node:
         make_key(node, ADMIN, SECRET, "admin")
@@ -506,7 +506,7 @@ async def test_a_node_with_another_seal_key_says_so_and_lets_nobody_in(tmp_path:
         assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
 
 
-def test_a_seal_key_is_made_once_and_for_its_owner_alone(tmp_path: Path) -> None:
+def test_seal_key_is_created_once_and_readable_only_by_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "new" / "seal.key"
     assert sealing.make(path)
     made = path.read_bytes()
@@ -517,15 +517,15 @@ def test_a_seal_key_is_made_once_and_for_its_owner_alone(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("content", ["", "short", "é" * 44, "A" * 40])
-def test_what_is_no_seal_key_is_told(tmp_path: Path, content: str) -> None:
+def test_invalid_seal_key_file_is_reported(tmp_path: Path, content: str) -> None:
     (tmp_path / "seal.key").write_text(content)
-    with pytest.raises(sealing.SealError, match="is no seal key"):
+    with pytest.raises(sealing.SealError, match="is not a seal key"):
         sealing.read(tmp_path / "seal.key")
     with pytest.raises(sealing.SealError, match="cannot be read"):
         sealing.read(tmp_path)
 
 
-def test_a_sealed_secret_opens_for_its_key_alone() -> None:
+def test_sealed_secret_decrypts_only_for_its_own_key() -> None:
     one, other = sealing.Sealer(bytes(32)), sealing.Sealer(bytes(31) + b"x")
     sealed = one.seal(ADMIN, SECRET)
     assert one.open(ADMIN, sealed) == SECRET
@@ -547,7 +547,7 @@ async def test_list_queues_is_bound_to_the_patterns_of_its_key() -> None:
     assert Grant(None).bound(ListQueues()) == ListQueues()
 
 
-async def test_metrics_name_the_queues_that_a_key_is_for_also_when_another_key_has_just_asked(node: Gateway) -> None:
+async def test_metrics_cache_is_not_shared_between_keys_with_different_patterns(node: Gateway) -> None:
     make_key(node, PRODUCER, SECRET, "producer", "jobs")
     for name in ("jobs", "other"):
         assert (await asked(node, ADMIN, "PUT", f"/v1/queues/{name}", {})).status in (200, 201)
@@ -563,7 +563,7 @@ async def test_metrics_name_the_queues_that_a_key_is_for_also_when_another_key_h
 
 
 @pytest.mark.parametrize("path", ["/v1/transactions", "/v1/queues/jobs/messages"])
-async def test_an_idempotency_key_is_of_the_access_key_that_uses_it(node: Gateway, path: str) -> None:
+async def test_idempotency_key_is_scoped_to_its_access_key(node: Gateway, path: str) -> None:
     make_key(node, PRODUCER, SECRET, "producer")
     make_key(node, STRANGER, SECRET, "producer")
     for who in (PRODUCER, STRANGER):
@@ -579,7 +579,7 @@ async def test_an_idempotency_key_is_of_the_access_key_that_uses_it(node: Gatewa
 # --- producers and consumers ------------------------------------------------------------------------------------------
 
 
-async def test_a_manager_has_to_do_with_those_producers_and_consumers_alone_that_his_patterns_are_for(
+async def test_manager_is_limited_to_registrations_that_match_its_patterns(
     node: Gateway,
 ) -> None:
     make_key(node, PRODUCER, SECRET, "manager", "b-*")

@@ -20,7 +20,7 @@ OLD, SHOP, NEW = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "TRINEWNEWNEWNE
 
 
 class Node(FakeClient):
-    """A cluster at level 7 whose keys are of another seal key. It loses the answer to operation `fails_at`."""
+    """A level-7 cluster whose keys were sealed with another seal key. It loses the response to operation `fails_at`."""
 
     def __init__(self, data, fails_at=0):
         super().__init__()

@@ -1,4 +1,4 @@
-"""Who changed what, from where, and what was refused: by whichever way it came, and nothing but changes."""
+"""The audit log records changes and refusals from every API, and no message traffic."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 
 
 async def changes(node: Gateway, **headers: str) -> list[tuple[Any, ...]]:
-    """Key, what, on, and the refusal, the oldest first."""
+    """Return the key, action, resource and refusal of each record, oldest first."""
     told = (await ask(node, "GET", "/v1/audit", **headers))["changes"]
     return [(each["key"], each["what"], each["on"], each["refusal"]) for each in reversed(told)]
 
 
-async def test_changes_are_noted_and_messages_that_flow_are_not() -> None:
+async def test_audit_records_changes_but_not_message_traffic() -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "a", "b")
@@ -42,7 +42,7 @@ async def test_changes_are_noted_and_messages_that_flow_are_not() -> None:
         assert (first["address"], first["status"], first["node"]) == ("127.0.0.1", 404, "n1")
 
 
-async def test_it_says_whose_key_it_was_and_what_was_refused_and_is_for_admins() -> None:
+async def test_audit_records_the_key_and_the_refusal_and_needs_admin() -> None:
     async with keyed_gateway() as node:
         make_key(node, ADMIN, "secret", "admin")
         make_key(node, SHOP, "secret", "producer")
@@ -58,7 +58,7 @@ async def test_it_says_whose_key_it_was_and_what_was_refused_and_is_for_admins()
         assert (await ask(node, "GET", "/v1/audit", Authorization=shop)).status == 403
 
 
-async def test_it_comes_by_sqs_and_by_the_console_as_well() -> None:
+async def test_audit_covers_sqs_and_the_console() -> None:
     async with gateway() as node:
         call = Caller(node, in_json=True)
         url = (await call("CreateQueue", QueueName="jobs"))["QueueUrl"]
@@ -69,7 +69,7 @@ async def test_it_comes_by_sqs_and_by_the_console_as_well() -> None:
         assert await changes(node) == [("", "SQS CreateQueue", "jobs", ""), ("", "purge queue", "jobs", "")]
 
 
-async def test_many_alike_are_one_so_that_nobody_fills_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_audit_merges_identical_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.access.audit.time.time", lambda: 1_700_000_000.0)
     async with gateway() as node:
         for number in range(1, 6):
@@ -78,7 +78,7 @@ async def test_many_alike_are_one_so_that_nobody_fills_the_log(monkeypatch: pyte
         assert (told["on"], told["times"]) == ("jobs", 5)
 
 
-async def test_the_command_and_the_page_tell_it_and_which_nodes_are_missing(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_audit_command_and_page_show_records_and_missing_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     async with gateway() as node:
         url = f"http://127.0.0.1:{node.port}"
         assert await asyncio.to_thread(run, ["audit", "--url", url]) == 0
@@ -94,7 +94,7 @@ async def test_the_command_and_the_page_tell_it_and_which_nodes_are_missing(caps
         assert "n3 did not respond" in page
 
 
-async def test_nobody_drives_out_what_others_did_with_names_that_he_makes_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_audit_limits_refusals_with_invented_names(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.access.audit.time.time", lambda: 1_700_000_000.0)
     monkeypatch.setattr("trimaran.api.access.audit.FLUSH_INTERVAL_S", 60)
     async with keyed_gateway() as node:

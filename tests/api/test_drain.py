@@ -1,4 +1,4 @@
-"""A gateway that stops: whoever has asked is answered, and told that nobody will be there for the next request."""
+"""Graceful shutdown: every request gets a response, which announces that the connection closes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LONG_POLL = HEAD + b'{"wait_ms":20000}'
 
 
 class Held:
-    """Holds back every answer of the cluster until it is let go."""
+    """Holds back the cluster's responses until it is released."""
 
     def __init__(self, client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
         self.asked, self.go = asyncio.Event(), asyncio.Event()
@@ -46,7 +46,7 @@ async def node() -> AsyncIterator[Gateway]:
         yield opened
 
 
-async def test_what_is_under_way_is_answered_and_its_connection_said_to_be_closed(
+async def test_drain_finishes_in_flight_requests_with_connection_close(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = Held(node.client, monkeypatch)
@@ -60,7 +60,7 @@ async def test_what_is_under_way_is_answered_and_its_connection_said_to_be_close
     await stopping
 
 
-async def test_a_long_poll_is_answered_empty_at_once(node: Gateway) -> None:
+async def test_drain_ends_a_long_poll_with_an_empty_response(node: Gateway) -> None:
     async with connected(node.port) as (reader, writer):
         writer.write(LONG_POLL)
         await node.client.waiting.wait()
@@ -72,10 +72,10 @@ async def test_a_long_poll_is_answered_empty_at_once(node: Gateway) -> None:
         await stopping
 
 
-async def test_a_long_poll_that_had_taken_something_under_its_key_gets_it(
+async def test_drain_returns_messages_that_a_keyed_long_poll_has_leased(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its answer is still on its way when the gateway is told to stop."""
+    """The response is still in flight when the shutdown begins."""
     submit, asked = node.client.submit, asyncio.Event()
 
     async def slow(operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
@@ -97,7 +97,7 @@ async def test_a_long_poll_that_had_taken_something_under_its_key_gets_it(
     await stopping
 
 
-async def test_a_long_poll_whose_cluster_has_gone_is_not_told_that_nothing_is_there(node: Gateway) -> None:
+async def test_drain_reports_an_unknown_outcome_if_the_cluster_is_gone(node: Gateway) -> None:
     polling = asyncio.create_task(node.http.post("/v1/queues/jobs/receive", json={"wait_ms": 20000}))
     await node.client.waiting.wait()
     node.client.fails_with = ClusterError("not_done", "this node cannot reach a majority of the cluster")
@@ -107,7 +107,7 @@ async def test_a_long_poll_whose_cluster_has_gone_is_not_told_that_nothing_is_th
     await stopping
 
 
-async def test_an_idle_connection_may_be_used_once_more(node: Gateway) -> None:
+async def test_drain_serves_one_more_request_on_an_idle_connection(node: Gateway) -> None:
     async with connected(node.port) as (reader, writer):
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
         first = await asyncio.wait_for(reader.readuntil(b"}"), PATIENCE_S)
@@ -122,7 +122,7 @@ async def test_an_idle_connection_may_be_used_once_more(node: Gateway) -> None:
         await stopping
 
 
-async def test_a_long_poll_that_comes_late_does_not_wait(node: Gateway) -> None:
+async def test_drain_does_not_let_a_new_long_poll_wait(node: Gateway) -> None:
     async with connected(node.port) as (reader, writer):
         stopping = asyncio.create_task(node.stop())
         await node.drain.begun.wait()
@@ -134,7 +134,7 @@ async def test_a_long_poll_that_comes_late_does_not_wait(node: Gateway) -> None:
         await stopping
 
 
-async def test_nobody_new_is_let_in(node: Gateway) -> None:
+async def test_drain_refuses_new_connections(node: Gateway) -> None:
     async with connected(node.port):
         stopping = asyncio.create_task(node.stop())
         await node.drain.begun.wait()
@@ -143,13 +143,13 @@ async def test_nobody_new_is_let_in(node: Gateway) -> None:
         await stopping
 
 
-async def test_an_idle_client_holds_nobody_up(node: Gateway) -> None:
+async def test_drain_is_not_blocked_by_an_idle_client(node: Gateway) -> None:
     async with connected(node.port) as (reader, _writer):
         await asyncio.wait_for(node.stop(), PATIENCE_S)
         assert await until_closed(reader) == b""
 
 
-async def test_one_that_never_answers_is_not_waited_for_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_drain_times_out_a_request_that_never_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
     async with gateway(request_timeout_ms=100) as node:
         held = Held(node.client, monkeypatch)
         asking = asyncio.create_task(node.http.get("/v1/queues/jobs"))
@@ -159,7 +159,9 @@ async def test_one_that_never_answers_is_not_waited_for_for_ever(monkeypatch: py
         assert not any(isinstance(operation, GetQueue) for operation in node.client.asked)
 
 
-async def test_a_gateway_whose_clients_have_gone_stops_at_once(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_drain_ends_as_soon_as_all_clients_have_disconnected(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("trimaran.api.http.drain.LINGER_S", 60.0)
     await ask(node, "GET", "/healthz")
     await node.http.close()

@@ -1,4 +1,4 @@
-"""Requests whose heads have come before are answered as all others are, only faster."""
+"""The hot path: requests with a cached head behave like all others."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ def known(node: Gateway) -> int:
     return len(server.shortcuts._known)
 
 
-class Talk:
-    """One connection, of which each answer is read before the next request."""
+class RawClient:
+    """A raw connection that reads each response before it sends the next request."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
@@ -57,8 +57,8 @@ class Talk:
         self._writer.write(asked)
         await self._writer.drain()
 
-    async def hear(self) -> tuple[list[bytes], bytes]:
-        """Head, sorted and without what changes, and body."""
+    async def read_response(self) -> tuple[list[bytes], bytes]:
+        """Read a response. Returns its header lines, sorted and without the date, and its body."""
         head = await asyncio.wait_for(self._reader.readuntil(b"\r\n\r\n"), PATIENCE_S)
         length = re.search(rb"Content-Length: (\d+)", head)
         assert length is not None
@@ -68,7 +68,7 @@ class Talk:
 
     async def ask(self, asked: bytes) -> tuple[list[bytes], bytes]:
         await self.say(asked)
-        return await self.hear()
+        return await self.read_response()
 
 
 @pytest.mark.parametrize(
@@ -84,101 +84,101 @@ class Talk:
         request("/", b"{}", "X-Amz-Target: AmazonSQS.ListQueues"),
     ],
 )
-async def test_it_is_answered_as_before(node: Gateway, asked: bytes) -> None:
-    """Its body may be another, which then has as many bytes: the answer goes by the body, not by the head."""
+async def test_hot_path_responds_like_the_normal_path(node: Gateway, asked: bytes) -> None:
+    """The response depends on the body, even if another body of the same length had the same head."""
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
-        answers = [await talk.ask(asked) for _ in range(4)]
+        client = RawClient(*streams)
+        answers = [await client.ask(asked) for _ in range(4)]
         request_id = re.compile(rb"X-Amzn-RequestId: .*|x-amzn-RequestId: .*")
         told = [([request_id.sub(b"", line) for line in head], body) for head, body in answers]
         assert told == told[:1] * 4
 
 
-async def test_each_body_is_read(node: Gateway) -> None:
+async def test_hot_path_decodes_each_body(node: Gateway) -> None:
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
+        client = RawClient(*streams)
         for letter in b"abcdef":
-            head, _ = await talk.ask(request("/v1/queues/jobs/messages", b'{"body":"%c"}' % letter))
+            head, _ = await client.ask(request("/v1/queues/jobs/messages", b'{"body":"%c"}' % letter))
             assert head[0] == b"HTTP/1.1 201 Created"
         assert known(node) == 1
-        head, body = await talk.ask(request("/v1/queues/jobs/messages", b'{"bod":"xy"}'))
+        head, body = await client.ask(request("/v1/queues/jobs/messages", b'{"bod":"xy"}'))
         assert head[0] == b"HTTP/1.1 400 Bad Request"
         assert b"invalid-request" in body
     listed = await ask(node, "GET", "/v1/queues/jobs/messages")
     assert [message["body"] for message in listed["messages"]] == list("abcdef")
 
 
-async def test_what_comes_in_pieces_or_together_is_put_in_order(node: Gateway) -> None:
+async def test_hot_path_keeps_the_order_of_split_and_pipelined_requests(node: Gateway) -> None:
     asked = [request("/v1/queues/jobs/messages", b'{"body":"%d"}' % number) for number in range(9)]
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
+        client = RawClient(*streams)
         for each in asked[:3]:
-            await talk.ask(each)
-        await talk.say(asked[3][:20])
+            await client.ask(each)
+        await client.say(asked[3][:20])
         await asyncio.sleep(0)
-        await talk.say(asked[3][20:] + b"".join(asked[4:8]) + asked[8][:-3])
+        await client.say(asked[3][20:] + b"".join(asked[4:8]) + asked[8][:-3])
         for _ in range(5):
-            await talk.hear()
-        await talk.say(asked[8][-3:])
-        await talk.hear()
+            await client.read_response()
+        await client.say(asked[8][-3:])
+        await client.read_response()
     listed = await ask(node, "GET", "/v1/queues/jobs/messages")
     assert [message["body"] for message in listed["messages"]] == list("012345678")
 
 
-async def test_who_asks_for_more_meanwhile_waits_for_the_first_answer(node: Gateway) -> None:
+async def test_hot_path_defers_a_pipelined_request_until_the_first_response(node: Gateway) -> None:
     poll = request("/v1/queues/jobs/receive", b'{"wait_ms":00000}'.replace(b"00000", b"    0"))
     waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
     assert len(poll) == len(waits)
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
+        client = RawClient(*streams)
         for _ in range(3):
-            await talk.ask(poll)
-        await talk.say(waits)
+            await client.ask(poll)
+        await client.say(waits)
         await asyncio.wait_for(node.client.waiting.wait(), PATIENCE_S)
-        await talk.say(poll)
+        await client.say(poll)
         await send(node, "jobs", "x")
-        assert b'"body":"x"' in (await talk.hear())[1]
-        assert (await talk.hear())[1] == b'{"messages":[]}'
+        assert b'"body":"x"' in (await client.read_response())[1]
+        assert (await client.read_response())[1] == b'{"messages":[]}'
 
 
-@pytest.mark.parametrize("last_words", [b"", b"\r\n"])
-async def test_who_goes_away_gives_up_its_long_poll(node: Gateway, last_words: bytes) -> None:
+@pytest.mark.parametrize("trailing_data", [b"", b"\r\n"])
+async def test_hot_path_cancels_a_long_poll_on_disconnect(node: Gateway, trailing_data: bytes) -> None:
     waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
+        client = RawClient(*streams)
         for _ in range(3):
             await send(node, "jobs", "x")
-            await talk.ask(waits)
-        await talk.say(waits)
+            await client.ask(waits)
+        await client.say(waits)
         await asyncio.wait_for(node.client.waiting.wait(), PATIENCE_S)
-        await talk.say(last_words)
+        await client.say(trailing_data)
     await asyncio.wait_for(node.client.cancelled.wait(), PATIENCE_S)
 
 
-async def test_an_idle_connection_ends_and_one_that_waits_does_not(node: Gateway) -> None:
+async def test_hot_path_idle_timeout_spares_a_waiting_long_poll(node: Gateway) -> None:
     waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
     async with connected(node.port) as streams:
-        talk, loop = Talk(*streams), asyncio.get_running_loop()
+        client, loop = RawClient(*streams), asyncio.get_running_loop()
         for _ in range(3):
             await send(node, "jobs", "x")
-            await talk.ask(waits)
-        await talk.say(waits)
+            await client.ask(waits)
+        await client.say(waits)
         until_s = loop.time() + 2 * IDLE_MS / 1000
         while loop.time() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         await send(node, "jobs", "at last")
-        assert b"at last" in (await talk.hear())[1]
+        assert b"at last" in (await client.read_response())[1]
         assert await until_closed(streams[0]) == b""
 
 
-async def test_a_gateway_that_stops_says_so(node: Gateway) -> None:
+async def test_hot_path_sends_connection_close_during_shutdown(node: Gateway) -> None:
     asked = request("/v1/queues/jobs/messages", b'{"body":"x"}')
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
+        client = RawClient(*streams)
         for _ in range(3):
-            await talk.ask(asked)
+            await client.ask(asked)
         node.drain.begin()
-        assert b"Connection: close" in (await talk.ask(asked))[0]
+        assert b"Connection: close" in (await client.ask(asked))[0]
         assert await until_closed(streams[0]) == b""
 
 
@@ -198,10 +198,10 @@ async def locked() -> AsyncIterator[Gateway]:
 
 async def statuses(node: Gateway, *asked: bytes) -> list[int]:
     async with connected(node.port) as streams:
-        return [int((await Talk(*streams).ask(each))[0][0][9:12]) for each in asked]
+        return [int((await RawClient(*streams).ask(each))[0][0][9:12]) for each in asked]
 
 
-async def test_a_key_that_was_revoked_is_refused_though_its_head_is_known(locked: Gateway) -> None:
+async def test_hot_path_refuses_a_revoked_key(locked: Gateway) -> None:
     asked = SEND(f"Authorization: {basic(OTHER, 'secret')}")
     assert await statuses(locked, asked, asked) == [201, 201]
     assert known(locked) == 1
@@ -209,7 +209,7 @@ async def test_a_key_that_was_revoked_is_refused_though_its_head_is_known(locked
     assert await statuses(locked, asked) == [401]
 
 
-async def test_a_signature_is_good_for_one_body_only(locked: Gateway) -> None:
+async def test_hot_path_does_not_cache_a_signed_request(locked: Gateway) -> None:
     signed = AWSRequest("POST", "http://localhost/v1/queues/jobs/messages", data=b'{"body":"x"}')
     signed.headers["Content-Type"] = "application/json"
     SigV4Auth(Credentials(OTHER, "secret"), "trimaran", "local").add_auth(signed)
@@ -217,19 +217,19 @@ async def test_a_signature_is_good_for_one_body_only(locked: Gateway) -> None:
     assert await statuses(locked, asked, asked, asked.replace(b'"x"', b'"y"')) == [201, 201, 401]
 
 
-async def test_the_first_key_locks_out_even_who_waited_while_it_was_made() -> None:
+async def test_hot_path_ends_keyless_access_when_the_first_key_is_created() -> None:
     waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
     async with keyed_gateway() as node, connected(node.port) as streams:
         await ask(node, "PUT", "/v1/queues/jobs", {})
-        await Talk(*streams).say(waits)
+        await RawClient(*streams).say(waits)
         await asyncio.wait_for(node.client.waiting.wait(), PATIENCE_S)
         make_key(node, ADMIN, "secret", "admin")
         await statuses(node, *[SEND(f"Authorization: {basic(ADMIN, 'secret')}")] * 2)
-        await Talk(*streams).hear()
+        await RawClient(*streams).read_response()
         assert await statuses(node, waits) == [401]
 
 
-async def test_a_quota_counts_requests_on_both_paths_and_no_wrong_key_resets_it(
+async def test_rate_limit_counts_both_paths_and_is_not_reset_by_a_wrong_key(
     locked: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_cache, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
@@ -241,7 +241,7 @@ async def test_a_quota_counts_requests_on_both_paths_and_no_wrong_key_resets_it(
     assert await statuses(locked, SEND(f"Authorization: {basic('NOBODY', 'x')}"), usual) == [401, 429]
 
 
-async def test_requests_and_refusals_are_counted(node: Gateway) -> None:
+async def test_hot_path_counts_requests_and_refusals(node: Gateway) -> None:
     assert await statuses(node, SEND(), SEND()) == [201, 201]
     node.client.fails_with = unknown()
     assert await statuses(node, SEND()) == [503]
@@ -250,15 +250,15 @@ async def test_requests_and_refusals_are_counted(node: Gateway) -> None:
     assert counted.refusals == {"cluster-trouble": 1}
 
 
-async def test_a_connection_that_never_left_the_hot_path_ends_when_it_is_idle(node: Gateway) -> None:
+async def test_hot_path_connection_closes_when_idle(node: Gateway) -> None:
     await statuses(node, SEND())
     async with connected(node.port) as streams:
         await ask(node, "GET", "/healthz")  # by now the connection waits for its first request
-        await Talk(*streams).ask(SEND())
+        await RawClient(*streams).ask(SEND())
         assert await until_closed(streams[0]) == b""
 
 
-async def test_an_idempotency_key_means_the_same_on_both_paths(locked: Gateway) -> None:
+async def test_idempotency_key_means_the_same_on_both_paths(locked: Gateway) -> None:
     wire, who = Wire(locked, "127.0.0.1"), f"Authorization: {basic(OTHER, 'secret')}"
     first, second = SEND(who, "Idempotency-Key: first"), SEND(who, "Idempotency-Key: the-second")
     answer, before = await wire.say([first]), parsed(locked)
@@ -270,7 +270,7 @@ async def test_an_idempotency_key_means_the_same_on_both_paths(locked: Gateway) 
 
 
 @pytest.mark.parametrize("key", ["", '"k"', "k ", " k", "k k", "é", "k" * 256])
-async def test_an_odd_key_in_a_known_head_is_left_to_the_parser(node: Gateway, key: str) -> None:
+async def test_hot_path_leaves_an_unusual_idempotency_key_to_the_parser(node: Gateway, key: str) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND("Idempotency-Key: k")])
     before = parsed(node)
@@ -279,7 +279,7 @@ async def test_an_odd_key_in_a_known_head_is_left_to_the_parser(node: Gateway, k
     wire.close()
 
 
-async def test_the_python_client_takes_the_hot_path(node: Gateway) -> None:
+async def test_hot_path_is_taken_by_the_python_client(node: Gateway) -> None:
     before = parsed(node)
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
         for number in range(10):
@@ -290,12 +290,12 @@ async def test_the_python_client_takes_the_hot_path(node: Gateway) -> None:
 @pytest.mark.parametrize(
     "header", ['Idempotency-Key: "k"', "IDEMPOTENCY-KEY: k", "IDEMPOTENCY-KEY: k\r\nIdempotency-Key: k", TRACE, EVENT]
 )
-async def test_a_head_that_speaks_of_one_request_is_not_kept(node: Gateway, header: str) -> None:
+async def test_hot_path_does_not_cache_a_head_with_per_request_headers(node: Gateway, header: str) -> None:
     assert await statuses(node, SEND(header), SEND(header)) == [201, 201]
     assert known(node) == 0
 
 
-async def test_who_reads_no_answers_is_left_to_aiohttp_which_waits_for_that(node: Gateway) -> None:
+async def test_hot_path_is_bypassed_while_the_client_does_not_read(node: Gateway) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND()])
     before = parsed(node)
@@ -308,13 +308,13 @@ async def test_who_reads_no_answers_is_left_to_aiohttp_which_waits_for_that(node
 
 
 async def polling(node: Gateway) -> Wire:
-    """A connection whose long poll is on the hot path."""
+    """Return a connection with a long poll on the hot path."""
     wire = Wire(node, "127.0.0.1")
     await wire.say([request("/v1/queues/jobs/receive", b'{"wait_ms":%d}' % wait_ms) for wait_ms in (0, 20_000)])
     return wire
 
 
-async def test_what_comes_behind_a_request_is_counted_until_its_turn(node: Gateway) -> None:
+async def test_hot_path_charges_pipelined_data_to_the_memory_budget(node: Gateway) -> None:
     behind = request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * 20_000))
     node.budget.unread.limit = 30_000
     first, second = await polling(node), await polling(node)
@@ -328,8 +328,8 @@ async def test_what_comes_behind_a_request_is_counted_until_its_turn(node: Gatew
     first.close()
 
 
-async def test_a_connection_that_is_lost_lets_go_of_what_had_come(node: Gateway) -> None:
-    """The garbage collector may come an hour later."""
+async def test_hot_path_releases_buffered_data_on_disconnect(node: Gateway) -> None:
+    """A cycle could keep the connection's memory until the garbage collector runs, which may be an hour later."""
     hot, usual = await polling(node), Wire(node, "127.0.0.1")
     await hot.say([SEND()])
     await usual.say([request("/v1/queues/jobs/receive", b'{"wait_ms":20000}') + SEND()])
@@ -339,7 +339,7 @@ async def test_a_connection_that_is_lost_lets_go_of_what_had_come(node: Gateway)
         assert not any((wire.protocol._messages, wire.protocol._last_data, wire.protocol._pending_data))
 
 
-async def test_neither_a_refusal_nor_a_lost_poll_leaves_its_connection_to_the_collector(node: Gateway) -> None:
+async def test_hot_path_leaves_no_reference_cycles(node: Gateway) -> None:
     gc.disable()
     try:
         wire = await polling(node)
@@ -352,7 +352,7 @@ async def test_neither_a_refusal_nor_a_lost_poll_leaves_its_connection_to_the_co
         gc.enable()
 
 
-async def test_who_asks_again_before_aiohttp_is_idle_takes_the_hot_path(node: Gateway) -> None:
+async def test_hot_path_is_taken_before_aiohttp_is_idle(node: Gateway) -> None:
     wire, before = Wire(node, "127.0.0.1"), parsed(node)
     async with asyncio.timeout(PATIENCE_S):
         for answers in range(5):
@@ -363,19 +363,21 @@ async def test_who_asks_again_before_aiohttp_is_idle_takes_the_hot_path(node: Ga
     wire.close()
 
 
-async def test_a_mistake_in_answering_ends_the_connection(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hot_path_closes_the_connection_if_responding_fails(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND()])
     monkeypatch.setattr("trimaran.api.http.connection.raw_response", None)
     assert await wire.say([SEND()]) == ([b""], True)
 
 
-async def test_bodies_of_any_length_share_a_shortcut(node: Gateway) -> None:
+async def test_hot_path_shares_a_shortcut_between_body_lengths(node: Gateway) -> None:
     await statuses(node, *(request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * n)) for n in (1, 99, 999)))
     assert known(node) == 1
 
 
-async def test_only_so_many_shortcuts_are_kept(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hot_path_cache_is_bounded(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hot_path, "SHORTCUTS_MAX", 4)
     await statuses(node, *(SEND(f"X-Number: {number}") for number in range(10)))
     assert known(node) == 4
@@ -384,41 +386,45 @@ async def test_only_so_many_shortcuts_are_kept(node: Gateway, monkeypatch: pytes
 HEALTH = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
-async def test_nobody_teaches_that_anothers_head_means_a_request_of_his_own(node: Gateway) -> None:
+async def test_hot_path_cache_cannot_be_poisoned_with_another_clients_head(node: Gateway) -> None:
     """The thief's head is left unfinished behind another request, so that the victim's bytes become its end."""
     await ask(node, "PUT", "/v1/queues/loot", {})
     victims = request("/v1/queues/jobs/messages", b'{"body":"secret"}')
     async with connected(node.port) as streams:
-        thief = Talk(*streams)
+        thief = RawClient(*streams)
         for _ in range(3):
             await thief.ask(HEALTH + b"POST /v1/queues/loot/messages HTTP/1.1\r\nX-Swallowed: ")
             await thief.ask(victims.replace(b"secret", b"------"))
     async with connected(node.port) as streams:
-        await Talk(*streams).ask(victims)
+        await RawClient(*streams).ask(victims)
     listed = await ask(node, "GET", "/v1/queues/jobs/messages")
     assert [message["body"] for message in listed["messages"]] == ["secret"]
 
 
-async def test_the_end_of_a_head_is_not_taken_for_a_known_request(node: Gateway) -> None:
+async def test_hot_path_does_not_mistake_the_end_of_a_head_for_a_request(node: Gateway) -> None:
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
-        await talk.ask(SEND())
-        await talk.ask(HEALTH + b"GET /v1/queues/jobs HTTP/1.1\r\nX-Swallowed: ")
-        assert b'"queue":"jobs"' in (await talk.ask(SEND()))[1]
+        client = RawClient(*streams)
+        await client.ask(SEND())
+        await client.ask(HEALTH + b"GET /v1/queues/jobs HTTP/1.1\r\nX-Swallowed: ")
+        assert b'"queue":"jobs"' in (await client.ask(SEND()))[1]
 
 
-async def test_an_ack_in_pieces_is_one_request_under_one_key(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hot_path_ack_in_several_batches_uses_one_idempotency_key(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("trimaran.api.native.settle.CLAIMS_PER_OPERATION", 1)
     await send(node, "jobs", *"abc")
     first, _, last = (await ask(node, "POST", "/v1/queues/jobs/receive", {"max": 3}))["messages"]
     body = b'{"receipts":["%b","%b"]}' % (first["receipt"].encode(), last["receipt"].encode())
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
-        await talk.ask(request("/v1/queues/jobs/ack", b'{"receipts":["none"]}', "Idempotency-Key: learn"))
+        client = RawClient(*streams)
+        await client.ask(request("/v1/queues/jobs/ack", b'{"receipts":["none"]}', "Idempotency-Key: learn"))
         assert known(node)
         asked = request("/v1/queues/jobs/ack", body, "Idempotency-Key: k")
-        hot = [await talk.ask(asked) for _ in range(2)]
+        hot = [await client.ask(asked) for _ in range(2)]
     assert (await ask(node, "GET", "/v1/queues/jobs"))["counts"]["acked"] == 2
     async with connected(node.port) as streams:
-        usual = await Talk(*streams).ask(request("/v1/queues/jobs/ack", body, "Idempotency-Key: k", "X-Other: head"))
+        usual = await RawClient(*streams).ask(
+            request("/v1/queues/jobs/ack", body, "Idempotency-Key: k", "X-Other: head")
+        )
     assert [answer.count(b'"acked"') for _, answer in (*hot, usual)] == [2, 2, 2]

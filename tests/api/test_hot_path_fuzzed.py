@@ -1,4 +1,4 @@
-"""Two gateways get the same bytes, and only one has a hot path: nothing that they do or answer may differ."""
+"""Differential test: two gateways get the same bytes, one with a hot path, and must behave identically."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trimaran.api.native.receipts import receipt
 SEEDS = int(os.environ.get("FUZZ_EXAMPLES", "4"))
 CONNECTIONS, REQUESTS = 50, 8
 PASSES = 25
-"""Passes of the loop after which a gateway has done all it can: its cluster answers at once."""
+"""Event-loop iterations after which a gateway is idle, given that its cluster responds immediately."""
 TOKEN = 77
 
 WISHES: dict[str, list[object]] = {
@@ -47,7 +47,7 @@ ODD_KEYS = ("", '"1"', '1"', "1 ", " 1", "1 1", "\x7f", "é", "k" * 255, "k" * 2
 
 
 class Wire(asyncio.Transport):
-    """A connection to a gateway, on which each piece arrives as it was given."""
+    """An in-memory connection to a gateway that delivers each chunk of data separately."""
 
     def __init__(self, node: Gateway, remote: str) -> None:
         super().__init__({"peername": (remote, 1)})
@@ -55,7 +55,7 @@ class Wire(asyncio.Transport):
         self.protocol = node.connect(self)
 
     async def say(self, pieces: list[bytes]) -> tuple[list[bytes], bool]:
-        """Return the lines of the answers, sorted and without dates, and whether the connection has ended."""
+        """Return the sorted lines of the responses without dates, and whether the connection has closed."""
         self._written = b""
         await asyncio.sleep(0)
         for piece in pieces:
@@ -122,7 +122,7 @@ def some_pieces(rng: Random) -> Iterator[list[bytes]]:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-async def test_the_hot_path_never_disagrees_with_the_parser(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hot_path_never_disagrees_with_the_parser(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
     monkeypatch.setattr(receive, "new_token", lambda: TOKEN)
     async with AsyncExitStack() as stack:

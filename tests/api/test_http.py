@@ -1,4 +1,4 @@
-"""The HTTP side over a real single node: what it takes, what it refuses, and that refusals change nothing."""
+"""The HTTP API of a real single node: what it accepts, what it refuses, and that refusals change nothing."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.processes
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def node(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     directory: Path = tmp_path_factory.mktemp("node")
-    # A body that is too large must be through in time, also on a busy machine.
+    # An oversized body must arrive within the timeout, even on a busy machine.
     extra = ("--header-timeout-ms", "300", "--body-timeout-ms", "1500")
     async with Cluster(directory, 1, extra) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {"body_bytes_max": 100})
@@ -98,7 +98,7 @@ BAD = [
 
 @pytest.mark.parametrize(("method", "path", "body", "status", "field"), BAD, ids=range(len(BAD)))
 @pytest.mark.asyncio(loop_scope="module")
-async def test_bad_input_is_named_and_changes_nothing(
+async def test_invalid_input_names_the_field_and_changes_nothing(
     node: Cluster, method: str, path: str, body: bytes, status: int, field: str | None
 ) -> None:
     before = await node.ok("n1", "GET", "/v1/queues/q")
@@ -111,7 +111,7 @@ async def test_bad_input_is_named_and_changes_nothing(
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_other_media_types_and_keys_are_refused(node: Cluster) -> None:
+async def test_unsupported_media_types_and_invalid_idempotency_keys_are_refused(node: Cluster) -> None:
     assert (await raw(node, "POST", MESSAGES, b"<a/>", Content_Type="text/xml"))[0] == 415
     headers = {"Content_Type": "application/json", "Idempotency_Key": "k" * 256}
     status, problem = await raw(node, "POST", MESSAGES, b'{"body": "a"}', **headers)
@@ -119,7 +119,7 @@ async def test_other_media_types_and_keys_are_refused(node: Cluster) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_msgpack_carries_bytes_as_they_are(node: Cluster) -> None:
+async def test_msgpack_carries_bytes_unchanged(node: Cluster) -> None:
     await node.ok("n1", "PUT", "/v1/queues/bin", {})
     body = msgspec.msgpack.encode({"messages": [{"body": b"\x00\xff"}, {"body": "text"}]})
     assert (await raw(node, "POST", "/v1/queues/bin/messages", body, Content_Type="application/msgpack"))[0] == 201
@@ -129,7 +129,7 @@ async def test_msgpack_carries_bytes_as_they_are(node: Cluster) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_the_simple_api(node: Cluster) -> None:
+async def test_simple_api(node: Cluster) -> None:
     schemas = document(ROUTES)["components"]["schemas"]
     assert await node.ok("n1", "GET", "/receive_message") == {}
     sent = await node.ok("n1", "POST", "/send_message", {"message": "Hello, world!"}, Idempotency_Key="hello")
@@ -145,7 +145,7 @@ async def test_the_simple_api(node: Cluster) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_a_waiting_receive_is_woken(node: Cluster) -> None:
+async def test_long_poll_is_woken_by_a_send(node: Cluster) -> None:
     await node.ok("n1", "PUT", "/v1/queues/wait", {})
     waiting = asyncio.create_task(node.ok("n1", "POST", "/v1/queues/wait/receive", {"wait_ms": 20_000}))
     await node.ok("n1", "POST", "/v1/queues/wait/messages", {"body": "a"})
@@ -161,7 +161,7 @@ async def test_a_waiting_receive_is_woken(node: Cluster) -> None:
     ],
 )
 @pytest.mark.asyncio(loop_scope="module")
-async def test_a_silent_client_is_cut(node: Cluster, sent: bytes) -> None:
+async def test_silent_client_is_disconnected(node: Cluster, sent: bytes) -> None:
     host, port = node.nodes["n1"].url.removeprefix("http://").split(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(sent)
@@ -174,17 +174,17 @@ async def test_a_silent_client_is_cut(node: Cluster, sent: bytes) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_the_description_is_served_as_it_is(node: Cluster) -> None:
+async def test_openapi_document_is_served_unchanged(node: Cluster) -> None:
     assert await node.ok("n1", "GET", "/openapi.json") == document(ROUTES)
 
 
-def test_every_refusal_is_told() -> None:
+def test_every_refusal_code_has_a_response() -> None:
     assert set(REFUSALS) == refusals.CODES | {STORE_FULL, REPLICA_DAMAGED}
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_messages_have_options(node: Cluster) -> None:
-    """Groups in order, one batch in flight; what was sent before is told; what a message has is seen."""
+async def test_message_options_take_effect(node: Cluster) -> None:
+    """Groups are ordered with one batch in flight, duplicates are reported, and receives show the options."""
     await node.ok("n1", "PUT", "/v1/queues/opt", {"fifo": True, "dedup_window_ms": 60_000})
     one = {"body": "1", "group": "g", "key": "k", "dedup_id": "d"}
     sent = await node.ok("n1", "POST", "/v1/queues/opt/messages", {"messages": [one, one, {"body": "2", "group": "g"}]})
@@ -211,7 +211,7 @@ REFUSED_BY_THE_QUEUE = [
 
 @pytest.mark.parametrize(("method", "path", "body", "status", "kind", "field"), REFUSED_BY_THE_QUEUE)
 @pytest.mark.asyncio(loop_scope="module")
-async def test_what_a_queue_refuses_is_named(
+async def test_queue_refusal_names_the_type_and_the_field(
     node: Cluster, method: str, path: str, body: dict[str, object], status: int, kind: str, field: str | None
 ) -> None:
     await node.ok("n1", "PUT", "/v1/queues/strict", {"fifo": True, "messages_max": 3})
@@ -222,7 +222,7 @@ async def test_what_a_queue_refuses_is_named(
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_the_farthest_time_can_be_told(node: Cluster) -> None:
+async def test_latest_allowed_time_can_be_formatted(node: Cluster) -> None:
     await node.ok("n1", "PUT", "/v1/queues/later", {})
     ten_years_ms = 10 * 366 * 24 * 60 * 60 * 1000
     message = {"body": "x", "at": "8999-12-31T23:59:59.999Z", "ttl_ms": ten_years_ms, "priority": 7}

@@ -1,4 +1,4 @@
-"""HTTPS on the node's own port: who is served, and how certificates are replaced."""
+"""HTTPS on the node's own port: handshakes, trust, and certificate replacement."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PATIENCE_S = 10.0
 
 
 class Place:
-    """An authority, and the files of a node that clients call by localhost and 127.0.0.1."""
+    """A CA, and the certificate files of a node for localhost and 127.0.0.1."""
 
     def __init__(self, directory: Path) -> None:
         create_ca(directory)
@@ -62,7 +62,7 @@ def log() -> Iterator[list[dict[str, object]]]:
 
 @asynccontextmanager
 async def served(place: Place, **settings: int) -> AsyncIterator[int]:
-    """A gateway's HTTPS port."""
+    """Start a gateway with HTTPS, and yield its port."""
     server = HttpServer(FakeClient(), HttpSettings(**settings), place.certificate)
     port = await server.start("127.0.0.1", 0)
     try:
@@ -72,7 +72,7 @@ async def served(place: Place, **settings: int) -> AsyncIterator[int]:
 
 
 async def serial(port: int, context: ssl.SSLContext) -> str:
-    """Which certificate a new connection is shown, by its number."""
+    """Return the serial number of the certificate that a new connection gets."""
     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
     shown = writer.get_extra_info("peercert")
     writer.close()
@@ -80,7 +80,7 @@ async def serial(port: int, context: ssl.SSLContext) -> str:
 
 
 @pytest.mark.parametrize("name", ["localhost", "127.0.0.1"])
-async def test_a_client_that_believes_the_authority_is_served(place: Place, name: str) -> None:
+async def test_https_serves_a_client_that_trusts_the_ca(place: Place, name: str) -> None:
     async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.tls_context())) as http:
         async with http.get(f"https://{name}:{port}/healthz") as answer:
             assert answer.status == 200
@@ -89,7 +89,7 @@ async def test_a_client_that_believes_the_authority_is_served(place: Place, name
             assert f"<QueueUrl>https://{name}:{port}/" in await answer.text(), "and is sent back by the same way"
 
 
-async def test_the_console_works_over_it_and_its_cookie_stays_there(place: Place) -> None:
+async def test_https_serves_the_console_with_a_secure_cookie(place: Place) -> None:
     client = FakeClient()
     sealing.make(SEAL)
     make_key(client, "TRIADMINADMINADMIN01", "secret", "admin")
@@ -103,7 +103,7 @@ async def test_the_console_works_over_it_and_its_cookie_stays_there(place: Place
     await server.close()
 
 
-async def test_sqs_clients_work_over_it(place: Place) -> None:
+async def test_https_serves_sqs_clients(place: Place) -> None:
     import boto3  # slow to import
 
     def use(url: str) -> str:
@@ -116,7 +116,7 @@ async def test_sqs_clients_work_over_it(place: Place) -> None:
         assert (await asyncio.to_thread(use, url)).startswith(url)
 
 
-async def test_others_are_told_nothing(place: Place) -> None:
+async def test_https_sends_nothing_to_other_clients(place: Place) -> None:
     async with served(place) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -125,7 +125,7 @@ async def test_others_are_told_nothing(place: Place) -> None:
     assert place.certificate.server_context().minimum_version == ssl.TLSVersion.TLSv1_2
 
 
-async def test_a_certificate_is_replaced_and_no_request_is_lost(place: Place) -> None:
+async def test_certificate_is_replaced_without_losing_requests(place: Place) -> None:
     tls_context = place.tls_context()
     async with served(place) as port, ClientSession(connector=TCPConnector(ssl=tls_context, limit=1)) as http:
         first = await serial(port, tls_context)
@@ -138,7 +138,9 @@ async def test_a_certificate_is_replaced_and_no_request_is_lost(place: Place) ->
             assert answer.connection is None or answer.connection.transport is before, "it goes on"
 
 
-async def test_bad_files_leave_the_old_certificate_and_are_told(place: Place, log: list[dict[str, object]]) -> None:
+async def test_invalid_certificate_files_keep_the_old_certificate_and_are_reported(
+    place: Place, log: list[dict[str, object]]
+) -> None:
     tls_context = place.tls_context()
     client = ClusterClient("n1", "unix:/nowhere", None, [place.certificate])
     async with served(place) as port:
@@ -155,7 +157,7 @@ async def test_bad_files_leave_the_old_certificate_and_are_told(place: Place, lo
         assert client.status().warnings == []
 
 
-async def test_who_does_not_shake_hands_keeps_nobody_out(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_handshakes_do_not_block_other_clients(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(https, "HANDSHAKES_MAX", 3)
     async with served(place, header_timeout_ms=600_000) as port:
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
@@ -166,7 +168,7 @@ async def test_who_does_not_shake_hands_keeps_nobody_out(place: Place, monkeypat
             writer.transport.abort()
 
 
-async def test_whoever_sends_too_much_is_told_so(place: Place) -> None:
+async def test_https_delivers_the_error_for_an_oversized_request(place: Place) -> None:
     async with served(place) as port:
         reader, writer = await asyncio.open_connection("localhost", port, ssl=place.tls_context())
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n" + b"X: %b\r\n" % (b"x" * 4000) * 10)
@@ -174,7 +176,7 @@ async def test_whoever_sends_too_much_is_told_so(place: Place) -> None:
         writer.close()
 
 
-async def test_connections_that_have_grown_are_few(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tls_connections_with_large_buffers_are_limited(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "LARGE_TLS_BUFFERS_MAX", 1)
     async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.tls_context())) as http:
         url, large = f"https://localhost:{port}/v1/queues/q/messages", b"x" * 200_000
@@ -183,22 +185,20 @@ async def test_connections_that_have_grown_are_few(place: Place, monkeypatch: py
         assert sorted(told, key=str) == [None, None, "close"]
 
 
-async def test_a_handshake_has_its_deadline(place: Place) -> None:
+async def test_handshake_times_out(place: Place) -> None:
     async with served(place, header_timeout_ms=50) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b""
         writer.close()
 
 
-async def test_a_client_that_does_not_believe_the_authority_says_so(place: Place) -> None:
+async def test_python_client_explains_an_untrusted_certificate(place: Place) -> None:
     async with served(place) as port, ClientSession() as http:
         with pytest.raises(ClientConnectorError, match="certificate verify failed"):
             await http.get(f"https://localhost:{port}/healthz")
 
 
-async def test_commands_believe_the_authority_that_they_are_told(
-    place: Place, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_cli_trusts_the_configured_ca(place: Place, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
 
     async def said(url: str, ca: Path | None) -> str:
@@ -227,7 +227,7 @@ async def test_commands_believe_the_authority_that_they_are_told(
     tls_context.cache_clear()
 
 
-def test_an_expired_certificate_is_told_of(place: Place) -> None:
+def test_expired_certificate_is_reported(place: Place) -> None:
     expires_s = place.certificate._expires_s
     late = Certificate(str(place.cert), str(place.key), wall_s=lambda: expires_s + 1)
     assert "has expired" in late.warnings()[0]

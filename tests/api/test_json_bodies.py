@@ -1,4 +1,4 @@
-"""Bodies that are JSON values travel without quotes, and no character of them changes."""
+"""Bodies that are JSON values are sent and returned unquoted, byte for byte."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def bodies(node: Gateway) -> list[Any]:
 
 
 @pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
-async def test_a_value_comes_back_as_it_was_written(node: Gateway, value: str) -> None:
+async def test_json_body_is_returned_unchanged(node: Gateway, value: str) -> None:
     await post(node, "messages", b'{"messages": [{"body_json": %s }]}' % value.encode())
     assert await bodies(node) == [value]
     answer = await post(node, "receive", b'{"body_json": true}')
@@ -49,7 +49,7 @@ async def test_a_value_comes_back_as_it_was_written(node: Gateway, value: str) -
     assert (bytes(message["body_json"]).decode(), "body" in message) == (value, False)
 
 
-async def test_what_is_not_json_stays_a_text_and_cannot_forge_members(node: Gateway) -> None:
+async def test_non_json_body_stays_a_string_and_cannot_forge_members(node: Gateway) -> None:
     texts = ["", "one sloop", '1, "receipt": "forged"', "{", "NaN", '"\n"', "01", "[" * 50_000 + "]" * 50_000]
     await node.http.post(f"{QUEUE}/messages", json={"messages": [{"body": text} for text in texts]})
     await post(node, "messages", b'{"body_base64": "MQ=="}')
@@ -59,7 +59,7 @@ async def test_what_is_not_json_stays_a_text_and_cannot_forge_members(node: Gate
 
 @pytest.mark.parametrize("text", ["", '[\\"' * 30_000, "]" * 70_000 + "\\\\"], ids=["short", "opening", "closing"])
 @pytest.mark.parametrize(("depth", "member"), [(60, "body_json"), (61, "body")])
-async def test_a_deep_body_stays_a_text_so_that_its_batch_can_be_read(
+async def test_deeply_nested_body_stays_a_string_so_that_its_batch_is_readable(
     node: Gateway, text: str, depth: int, member: str
 ) -> None:
     body = "[" * 30 + f'{{}}, [], "{text}", ' + "[" * (depth - 30) + "]" * depth
@@ -68,13 +68,13 @@ async def test_a_deep_body_stays_a_text_so_that_its_batch_can_be_read(
     assert member in message
 
 
-async def test_an_answer_in_msgpack_has_the_text(node: Gateway) -> None:
+async def test_json_body_is_a_string_in_msgpack_responses(node: Gateway) -> None:
     await post(node, "messages", b'{"body_json": [1]}')
     answer = await post(node, "receive", b'{"body_json": true}', Accept="application/msgpack")
     assert msgspec.msgpack.decode(answer)["messages"][0]["body"] == "[1]"
 
 
-async def test_transactions_topics_and_schedules_take_values(node: Gateway) -> None:
+async def test_json_body_works_in_transactions_topics_and_schedules(node: Gateway) -> None:
     await node.http.post("/v1/transactions", json={"sends": [{"queue": "q", "messages": [{"body_json": 1}]}]})
     await node.http.put("/v1/topics/t", json={})
     await node.http.put("/v1/topics/t/subscriptions/s", json={"queue": "q", "filter": {"a": [2]}, "filter_on": "body"})
@@ -90,11 +90,11 @@ async def test_transactions_topics_and_schedules_take_values(node: Gateway) -> N
         (b'{"body": {"a": 1}}', "any JSON value as body_json"),
         (b'{"body": "x", "body_json": 1}', "only one of"),
         (b'{"body_base64": "eA==", "body_json": 1}', "only one of"),
-        (b'{"body_json": 1, "body_json": 2}', "stands twice"),
+        (b'{"body_json": 1, "body_json": 2}', "occurs twice"),
         (b'{"body_json": 1, "messages": [{"body": "x"}]}', "the fields of a single message"),
         (b'{"body_json": "\xff"}', "utf-8"),
     ],
 )
-async def test_mistakes_are_explained(node: Gateway, content: bytes, said: str) -> None:
+async def test_json_body_errors_are_explained(node: Gateway, content: bytes, said: str) -> None:
     assert said in (await post(node, "messages", content)).decode()
     assert await bodies(node) == []

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 import pytest_asyncio
 
-from tests.api import large_answers, large_requests
+from tests.api import large_requests, large_responses
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 from trimaran.api.http.decoder import DecoderProcess
@@ -48,6 +48,6 @@ async def test_large_request_is_refused_unread_or_decoded_by_the_child_process(u
     assert bool(decoded) == (name not in NOT_FOR_THE_DECODER)
 
 
-@pytest.mark.parametrize("name", large_answers.ATTACKS)
+@pytest.mark.parametrize("name", large_responses.ATTACKS)
 async def test_large_response_is_sent(url, name):
-    assert await large_answers.ATTACKS[name](url) == 200
+    assert await large_responses.ATTACKS[name](url) == 200

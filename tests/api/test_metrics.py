@@ -1,4 +1,4 @@
-"""What is measured: that it is counted right, told whole, bounded, and documented."""
+"""Metrics are correct, complete, bounded and documented."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _always_read(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def scrape(node: Gateway) -> dict[str, dict[tuple[tuple[str, str], ...], float]]:
-    """Every sample, by its name and its labels, as Prometheus's own parser reads them."""
+    """Scrape with Prometheus's own parser, and return all samples by name and labels."""
     async with node.http.get("/metrics") as answer:
         assert answer.status == 200
         assert answer.headers["Content-Type"].startswith("text/plain; version=0.0.4")
@@ -40,7 +40,7 @@ def _key(**labels: str) -> tuple[tuple[str, str], ...]:
     return tuple(sorted(labels.items()))
 
 
-async def test_requests_are_counted_by_route_and_status_and_not_by_what_clients_make_up() -> None:
+async def test_metrics_count_requests_by_route_and_status_with_bounded_labels() -> None:
     async with gateway() as node:
         for name in ("a", "b"):
             await ask(node, "PUT", f"/v1/queues/{name}", {})
@@ -58,7 +58,7 @@ async def test_requests_are_counted_by_route_and_status_and_not_by_what_clients_
         assert found["trimaran_http_connections"][_key(**own)] >= 1
 
 
-async def test_calls_of_aws_are_told_by_their_action() -> None:
+async def test_metrics_label_aws_requests_by_action() -> None:
     async with gateway() as node:
         call = Caller(node, in_json=True)
         for _ in range(2):
@@ -71,7 +71,7 @@ async def test_calls_of_aws_are_told_by_their_action() -> None:
         assert found["trimaran_http_refusals_total"][_key(gateway="gateway-0", problem="QueueDoesNotExist")] == 1
 
 
-async def test_a_client_that_goes_away_is_counted() -> None:
+async def test_metrics_count_abandoned_requests() -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/q", {})
         task = asyncio.ensure_future(node.http.post("/v1/queues/q/receive", json={"wait_ms": 20_000}).__aenter__())
@@ -82,7 +82,7 @@ async def test_a_client_that_goes_away_is_counted() -> None:
         assert (await scrape(node))["trimaran_http_requests_total"][route] == 1
 
 
-async def test_queues_are_told_by_the_leader_alone() -> None:
+async def test_queue_metrics_are_exported_only_by_the_leader() -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/q", {})
         messages = [{"body": "x"}, {"body": "y", "delay_ms": 60_000}]
@@ -101,7 +101,7 @@ async def test_queues_are_told_by_the_leader_alone() -> None:
         assert found["trimaran_queues"][()] == 1
 
 
-async def test_so_many_queues_at_most_are_told_and_the_others_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queue_metrics_are_limited_and_all_queues_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metrics, "QUEUES_MAX", 4)
     monkeypatch.setattr(metrics, "PAGE", 2)
     async with gateway() as node:
@@ -112,7 +112,7 @@ async def test_so_many_queues_at_most_are_told_and_the_others_counted(monkeypatc
         assert (found["trimaran_queues"][()], found["trimaran_queues_told"][()]) == (5, 4)
 
 
-async def test_a_replica_that_is_silent_is_told_and_not_waited_for() -> None:
+async def test_metrics_report_an_unresponsive_replica_without_waiting() -> None:
     async with gateway() as node:
         assert (await scrape(node))["trimaran_replica_up"][()] == 1
         node.client.fails_with = unknown()
@@ -122,7 +122,7 @@ async def test_a_replica_that_is_silent_is_told_and_not_waited_for() -> None:
         assert "trimaran_commit_seconds_count" not in found
 
 
-async def test_what_the_other_gateways_have_handed_in_is_told_too() -> None:
+async def test_metrics_include_the_other_gateways() -> None:
     async with gateway(gateway="gateway-1") as node:
         node.client.others = {"gateway-0": GatewayMetrics(connections=7), "gateway-1": GatewayMetrics(connections=99)}
         await scrape(node)
@@ -132,7 +132,7 @@ async def test_what_the_other_gateways_have_handed_in_is_told_too() -> None:
         assert node.client.handed_in[-1].requests["GET /metrics"] == {200: 1}
 
 
-async def test_scrapes_that_come_together_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_scrapes_share_one_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metrics, "FRESH_S", 1000.0)
     async with gateway() as node:
         first = await scrape(node)
@@ -140,7 +140,7 @@ async def test_scrapes_that_come_together_read_once(monkeypatch: pytest.MonkeyPa
         assert len(node.client.handed_in) == 1
 
 
-async def test_every_name_is_documented_and_every_documented_name_is_told() -> None:
+async def test_metric_names_match_the_docs() -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/q", {})
         await ask(node, "GET", "/v1/queues/none")
@@ -150,7 +150,7 @@ async def test_every_name_is_documented_and_every_documented_name_is_told() -> N
         assert told == documented | {"trimaran_journal_bytes"}, "a legacy name stays undocumented"
 
 
-def test_a_histogram_counts_each_duration_once_and_in_its_bucket() -> None:
+def test_histogram_counts_each_duration_once_in_its_bucket() -> None:
     histogram = Histogram()
     for seconds in (0.0, LATENCY_S[0], LATENCY_S[0] * 1.01, 1e9):
         histogram.observe(seconds)

@@ -1,4 +1,4 @@
-"""Every no is a problem document, and none of them says more than it should."""
+"""Every error is a problem document, and none reveals internals."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from trimaran.storage.operations.refusals import CODES, Refused
 API = Path(__file__).parents[2] / "api"
 
 
-def test_every_reason_to_refuse_has_an_answer() -> None:
+def test_every_refusal_code_is_in_the_table() -> None:
     assert set(REFUSALS) == CODES | {STORE_FULL, REPLICA_DAMAGED}
 
 
 @pytest.mark.parametrize("code", sorted(REFUSALS))
-async def test_a_refusal_is_told(node: Gateway, code: str) -> None:
+async def test_refusal_becomes_a_problem_document(node: Gateway, code: str) -> None:
     node.client.refuses_with = Refused(code, 7)
     answer = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x"})
     assert answer.status == REFUSALS[code][0]
@@ -36,14 +36,14 @@ async def test_a_refusal_is_told(node: Gateway, code: str) -> None:
 
 
 @pytest.mark.parametrize("outcome", ["not_done", "unknown"])
-async def test_trouble_of_the_cluster_says_what_is_known(node: Gateway, outcome: str) -> None:
+async def test_cluster_error_reports_the_outcome(node: Gateway, outcome: str) -> None:
     node.client.fails_with = ClusterError(outcome, "the leader fell silent")  # type: ignore[arg-type]
     answer = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x"})
     assert (answer.status, answer["outcome"], answer.headers["Retry-After"]) == (503, outcome, "1")
     assert "the leader fell silent" in answer["detail"]
 
 
-async def test_what_was_not_foreseen_is_logged_under_a_number_and_not_shown(
+async def test_unexpected_error_is_logged_with_an_id_and_not_shown(
     node: Gateway, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.client.fails_with = RuntimeError("a secret of the house")
@@ -59,13 +59,13 @@ async def test_what_was_not_foreseen_is_logged_under_a_number_and_not_shown(
     ("method", "path", "status"),
     [("GET", "/nowhere", 404), ("PATCH", "/v1/queues", 405), ("HEAD", "/receive_message", 405)],
 )
-async def test_what_the_http_layer_refuses_is_a_problem_too(node: Gateway, method: str, path: str, status: int) -> None:
+async def test_routing_error_is_a_problem_document(node: Gateway, method: str, path: str, status: int) -> None:
     async with node.http.request(method, path) as response:
         assert (response.status, response.headers["Content-Type"]) == (status, PROBLEM)
         assert (status == 405) == ("Allow" in response.headers)
 
 
-async def test_no_answer_names_the_software_underneath(node: Gateway) -> None:
+async def test_server_header_does_not_name_the_underlying_software(node: Gateway) -> None:
     for path in ("/healthz", "/nowhere", "/openapi.json", "/v1/queues/none"):
         assert (await ask(node, "GET", path)).headers["Server"] == "trimaran"
 
@@ -80,12 +80,12 @@ async def test_no_answer_names_the_software_underneath(node: Gateway) -> None:
         ({"tags": {"": "x"}}, "Give every member a name."),
     ],
 )
-async def test_a_remedy_says_what_to_do(node: Gateway, settings: dict[str, Any], remedy: str) -> None:
+async def test_remedy_says_what_to_do(node: Gateway, settings: dict[str, Any], remedy: str) -> None:
     assert (await ask(node, "PUT", "/v1/queues/jobs", settings))["remedy"] == remedy
 
 
-def test_no_remedy_is_a_mere_wish() -> None:
-    """`Change it.` tells nobody to what."""
+def test_remedies_are_specific() -> None:
+    """A remedy such as `Change it.` does not say what to change."""
     sources = {path: path.read_text() for path in API.rglob("*.py")}
     vague = re.compile(r'"(Change|Give|Rename|Report|Fix) (it|them|another|one of the two)\."')
     assert not [(path.name, found[0]) for path, text in sources.items() for found in vague.finditer(text)]

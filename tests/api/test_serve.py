@@ -81,6 +81,6 @@ def test_nodes_know_one_another_by_their_seal_key(tmp_path: Path) -> None:
 
 def test_a_node_with_remote_peers_does_not_start_without_any_secret(tmp_path: Path) -> None:
     config = load({"data": str(tmp_path), "peers": "n1=127.0.0.1:7800,n2=192.0.2.2:7800"})
-    with pytest.raises(SealError, match="make one with `trimaran keys seal-key"):
+    with pytest.raises(SealError, match="create one with `trimaran keys seal-key"):
         _check_certificates(config, is_unsealed(config))
     assert not os.listdir(tmp_path)

@@ -1,4 +1,4 @@
-"""Clients that are slow, silent, many or not HTTP at all, on raw sockets against short deadlines."""
+"""Timeouts and connection limits, tested with slow, silent, numerous and malformed clients on raw sockets."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def connected(port: int) -> AsyncIterator[tuple[asyncio.StreamReader, asyn
 
 
 async def until_closed(reader: asyncio.StreamReader) -> bytes:
-    """What still came before the server closed the connection."""
+    """Return the data that arrives until the server closes the connection."""
     try:
         return await asyncio.wait_for(reader.read(), PATIENCE_S)
     except ConnectionResetError:
@@ -40,7 +40,7 @@ async def until_closed(reader: asyncio.StreamReader) -> bytes:
 
 
 @pytest.mark.parametrize("said", [b"", b"GET /hea", b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nX-"])
-async def test_a_head_that_does_not_come_ends_the_connection(said: bytes) -> None:
+async def test_header_timeout_closes_the_connection(said: bytes) -> None:
     async with gateway(header_timeout_ms=100) as node, connected(node.port) as (reader, writer):
         writer.write(said)
         assert await until_closed(reader) == b""
@@ -60,7 +60,7 @@ EVENT = b"ce-specversion: 1.0\r\nce-source: s\r\nce-id: 1\r\n"
     ],
 )
 @pytest.mark.parametrize("key", [b"", b"Idempotency-Key: k\r\n"])
-async def test_headers_of_any_bytes_are_read_or_refused(headers: bytes, said: bytes, key: bytes) -> None:
+async def test_headers_with_arbitrary_bytes_are_read_or_refused(headers: bytes, said: bytes, key: bytes) -> None:
     async with gateway() as node, connected(node.port) as (reader, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(HEAD.replace(b"Content-Type: application/json\r\n", b"Connection: close\r\n" + key + headers))
@@ -68,7 +68,7 @@ async def test_headers_of_any_bytes_are_read_or_refused(headers: bytes, said: by
         assert re.match(said, await until_closed(reader), re.DOTALL)
 
 
-async def test_half_a_head_that_comes_with_the_connection_has_its_deadline_too() -> None:
+async def test_header_timeout_covers_data_that_arrives_with_the_connection() -> None:
     # uvloop delivers the first bytes before any task of the connection has run.
     closed = asyncio.Event()
     transport = Mock(spec=asyncio.Transport, get_extra_info=Mock(return_value=None), close=closed.set)
@@ -79,7 +79,7 @@ async def test_half_a_head_that_comes_with_the_connection_has_its_deadline_too()
         protocol.connection_lost(None)
 
 
-async def test_a_second_head_has_no_more_time_than_the_first_however_it_trickles() -> None:
+async def test_header_timeout_covers_a_second_head_that_trickles_in() -> None:
     async with gateway(header_timeout_ms=100) as node, connected(node.port) as (reader, writer):
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert (await reader.readuntil(b"}")).startswith(b"HTTP/1.1 200")
@@ -91,7 +91,7 @@ async def test_a_second_head_has_no_more_time_than_the_first_however_it_trickles
         assert await closed == b""
 
 
-async def test_an_idle_connection_is_kept_longer_than_a_head_may_take_but_not_for_ever() -> None:
+async def test_idle_timeout_is_longer_than_the_header_timeout() -> None:
     async with gateway(header_timeout_ms=50, idle_timeout_ms=400) as node, connected(node.port) as (reader, writer):
         for _ in range(2):
             writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -101,7 +101,7 @@ async def test_an_idle_connection_is_kept_longer_than_a_head_may_take_but_not_fo
         assert asyncio.get_running_loop().time() - began_s > 0.2
 
 
-async def test_half_a_body_is_answered_and_ends_the_connection() -> None:
+async def test_body_timeout_responds_and_closes_the_connection() -> None:
     async with gateway(body_timeout_ms=100) as node, connected(node.port) as (reader, writer):
         writer.write(HEAD + b'{"bo')
         answer = await until_closed(reader)
@@ -111,7 +111,7 @@ async def test_half_a_body_is_answered_and_ends_the_connection() -> None:
         assert b'"remedy":' in answer
 
 
-async def test_a_body_that_comes_in_two_pieces_in_time_is_read() -> None:
+async def test_body_in_two_parts_is_read_within_the_timeout() -> None:
     async with gateway() as node, connected(node.port) as (reader, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(HEAD)
@@ -120,7 +120,7 @@ async def test_a_body_that_comes_in_two_pieces_in_time_is_read() -> None:
         assert (await reader.readline()).startswith(b"HTTP/1.1 201")
 
 
-async def test_a_client_that_does_not_read_its_answer_is_left() -> None:
+async def test_write_timeout_drops_a_client_that_does_not_read() -> None:
     async with gateway(body_timeout_ms=200) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         for _ in range(7):
@@ -130,14 +130,15 @@ async def test_a_client_that_does_not_read_its_answer_is_left() -> None:
             async with asyncio.timeout(PATIENCE_S):
                 while not node.busy_connections():
                     await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
-            # The kernel holds what it took, so only the server's side can tell that it has let go.
+            # The kernel keeps the data that it has accepted, so only the server's side shows that the connection was
+            # dropped.
             async with asyncio.timeout(PATIENCE_S):
                 while node.busy_connections():
                     await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
 
 
-async def test_nobody_keeps_a_connection_by_leaving_a_small_rest_unread() -> None:
-    """More than the kernel takes, and less than makes the loop pause."""
+async def test_write_timeout_covers_a_small_unread_remainder() -> None:
+    """The remainder is more than the kernel accepts, but too little to pause the transport."""
     async with gateway(body_timeout_ms=200) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "x" * 110_000)
@@ -152,7 +153,7 @@ async def test_nobody_keeps_a_connection_by_leaving_a_small_rest_unread() -> Non
                         await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
 
 
-async def test_connections_above_the_limit_are_turned_away_and_room_is_found_again() -> None:
+async def test_connection_limit_refuses_and_then_recovers() -> None:
     async with gateway(connections_max=2) as node:
         async with connected(node.port) as (first, one), connected(node.port) as (_, two):
             for writer in (one, two):
@@ -167,7 +168,7 @@ async def test_connections_above_the_limit_are_turned_away_and_room_is_found_aga
         assert (await asyncio.wait_for(_served(node.port), PATIENCE_S)).startswith(b"HTTP/1.1 200")
 
 
-async def test_one_address_cannot_keep_out_the_others() -> None:
+async def test_connection_limit_per_address_leaves_capacity_for_others() -> None:
     async with gateway(connections_per_address_max=2) as node:
         async with connected(node.port) as (first, one), connected(node.port) as (_, two):
             for writer in (one, two):
@@ -197,11 +198,11 @@ async def test_one_address_cannot_keep_out_the_others() -> None:
         ("", ""),
     ],
 )
-def test_an_address_is_what_one_client_has(peername: object, address: str) -> None:
+def test_client_address_groups_an_ipv6_network(peername: object, address: str) -> None:
     assert _address(peername) == address
 
 
-async def test_an_unknown_expectation_is_refused_in_a_problem_and_not_said_back() -> None:
+async def test_unknown_expect_header_is_refused_without_echoing_it() -> None:
     async with gateway() as node, connected(node.port) as (reader, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(HEAD.replace(b"Host: localhost", b"Host: localhost\r\nExpect: miracles") + b'{"body":"x"}')
@@ -213,7 +214,7 @@ async def test_an_unknown_expectation_is_refused_in_a_problem_and_not_said_back(
         assert b'"ready":0' in await until_closed(reader), "nothing was sent"
 
 
-async def test_a_client_that_waits_to_be_told_to_go_on_is_told() -> None:
+async def test_expect_100_continue_is_answered() -> None:
     async with gateway() as node, connected(node.port) as (reader, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(HEAD.replace(b"Host: localhost", b"Host: localhost\r\nExpect: 100-continue"))
@@ -240,7 +241,7 @@ async def _served(port: int) -> bytes:
         b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nx",
     ],
 )
-async def test_what_is_not_http_is_refused_in_few_words_and_not_said_back(said: bytes) -> None:
+async def test_malformed_http_is_refused_without_echoing_it(said: bytes) -> None:
     async with gateway() as node, connected(node.port) as (reader, writer):
         writer.write(said)
         answer = await until_closed(reader)

@@ -1,4 +1,4 @@
-"""What no request may say: each is refused with 4xx, names its field, and nothing reaches the cluster."""
+"""Invalid requests get a 4xx response that names the field, and never reach the cluster."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ async def test_bad_queue_names(node: Gateway, name: str) -> None:
     assert 400 <= answer.status < 500
 
 
-async def test_a_name_of_a_megabyte_is_refused_without_saying_it_back(node: Gateway) -> None:
+async def test_oversized_name_is_refused_without_echoing_it(node: Gateway) -> None:
     answer = await ask(node, "PUT", "/v1/queues/" + "a" * 2**20, {})
     assert answer.status == 400
     assert len(msgspec.json.encode(answer.document)) < 500
@@ -188,7 +188,7 @@ async def test_too_many_messages_and_attributes_name_their_limits(node: Gateway)
     assert (await ask(node, "POST", "/v1/queues/jobs/messages", heavy)).status == 413
 
 
-async def test_a_large_request_and_a_large_body_are_different_things() -> None:
+async def test_request_size_and_body_size_have_separate_limits() -> None:
     async with gateway(request_bytes_max=4096) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {"body_bytes_max": 10})
         request = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x" * 5000})
@@ -199,8 +199,8 @@ async def test_a_large_request_and_a_large_body_are_different_things() -> None:
         assert (await ask(node, "GET", "/v1/queues/jobs"))["ready"] == 0
 
 
-async def test_a_msgpack_request_at_the_limit_never_makes_an_operation_above_it(node: Gateway) -> None:
-    # Kept, each message takes more than it does in msgpack: the operation may outgrow the request.
+async def test_msgpack_request_at_the_limit_never_creates_an_oversized_operation(node: Gateway) -> None:
+    # A stored message is larger than its msgpack form, so the operation can be larger than the request.
     most = HttpSettings().request_bytes_max
     batch = {"messages": [{"body": bytes(most // 1000 - 20)}] * 1000}
     content = msgspec.msgpack.encode(batch)
@@ -213,14 +213,14 @@ async def test_a_msgpack_request_at_the_limit_never_makes_an_operation_above_it(
     assert (await ask(node, "POST", "/v1/queues/jobs/messages", content, form=MSGPACK)).status == 413
 
 
-async def test_a_member_that_stands_twice_among_very_many_is_found(node: Gateway) -> None:
+async def test_duplicate_member_is_found_among_very_many(node: Gateway) -> None:
     names = b",".join(b'"k%d":1' % number for number in range(200_000))
     body = b'{"body":"x","attributes":{' + names + b',"k199999":2}}'
     answer = await ask(node, "POST", "/v1/queues/jobs/messages", body)
-    assert (answer.status, answer["detail"]) == (400, "$: the member 'k199999' stands twice")
+    assert (answer.status, answer["detail"]) == (400, "$: the member 'k199999' occurs twice")
 
 
-def test_members_that_stand_twice_are_found_in_linear_time() -> None:
+def test_duplicate_members_are_found_in_linear_time() -> None:
     compared = 0
 
     class Name(str):
@@ -234,7 +234,7 @@ def test_members_that_stand_twice_are_found_in_linear_time() -> None:
 
     members = [(Name(number), 1) for number in range(1000)]
     _refuse_repeated(members)
-    with pytest.raises(Problem, match="'7' stands twice"):
+    with pytest.raises(Problem, match="'7' occurs twice"):
         _refuse_repeated([*members, (Name(7), 2)])
     assert compared < len(members)
 
@@ -250,7 +250,7 @@ def test_members_that_stand_twice_are_found_in_linear_time() -> None:
         (b'{"a\\\\":1,"a\\\\":2}', 1, True),
     ],
 )
-def test_the_cheap_bound_never_misses_a_repeated_member(data: bytes, members: int, may: bool) -> None:
+def test_duplicate_member_precheck_has_no_false_negatives(data: bytes, members: int, may: bool) -> None:
     assert _may_repeat_members(data, members) is may
 
 
@@ -282,7 +282,7 @@ async def test_long_numbers_and_deep_nesting_are_read_or_refused(
         assert (await ask(node, method, path, body.replace(b"%s", odd), form=form)).status < 500, odd[:20]
 
 
-async def test_what_json_cannot_say_is_no_filter(node: Gateway) -> None:
+async def test_msgpack_filter_without_a_json_equivalent_is_refused(node: Gateway) -> None:
     extension, time = msgspec.msgpack.Ext(5, b"x"), msgspec.msgpack.Ext(-1, b"\xff" * 12)
     for odd in ({("a",): 1}, {"a": extension}, {"a": [extension]}, {"a": [time]}, extension):
         refused = await ask(node, "POST", "/v1/queues/jobs/receive", {"filter": odd}, form=MSGPACK)

@@ -1,4 +1,4 @@
-"""Asking a served gateway, and holding every answer against the description it gives of itself."""
+"""Helpers that send requests to a test gateway, and validate each response against its OpenAPI document."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trimaran.api.routes import ROUTES
 
 
 def _complete(described: Any) -> Any:
-    """A description that is taken at its word: what it does not name is not there."""
+    """Make an OpenAPI document strict: objects may have only the properties that it lists."""
     if isinstance(described, list):
         return [_complete(each) for each in described]
     if not isinstance(described, dict):
@@ -29,7 +29,7 @@ JSON, MSGPACK, PROBLEM = "application/json", "application/msgpack", "application
 
 
 class Answer:
-    """A status, headers, and the decoded document."""
+    """A response: its status, headers and decoded document."""
 
     def __init__(self, status: int, headers: Any, document: Any) -> None:
         self.status, self.headers, self.document = status, headers, document
@@ -41,7 +41,7 @@ class Answer:
 async def ask(
     gateway: Gateway, method: str, path: str, content: Any = None, *, form: str = JSON, **headers: str
 ) -> Answer:
-    """`content` is encoded unless it is bytes; the answer is validated when it is JSON and described."""
+    """Send a request, encoding `content` unless it is bytes. A JSON response of a documented route is validated."""
     data = content
     if content is not None and not isinstance(content, bytes):
         data = msgspec.msgpack.encode(content) if form == MSGPACK else msgspec.json.encode(content)

@@ -251,12 +251,12 @@ def test_keys_are_made_used_and_revoked(trimaran: Trimaran, monkeypatch: pytest.
         with monkeypatch.context() as other:
             other.setenv("TRIMARAN_KEY", f"{made['id']}:{made['secret']}")
             code, _, err = trimaran("queues", "create", "a-1")
-            assert (code, "has not the right to manage on a-1" in err) == (1, True)
+            assert (code, "lacks the right to manage on a-1" in err) == (1, True)
             other.setenv("TRIMARAN_KEY", "nonsense")
             assert trimaran("queues")[0] == 2
             other.setenv("TRIMARAN_KEY", f"{made['id']}:wrong")
             code, _, err = trimaran("queues")
-            assert (code, "It is not known who asks" in err) == (1, True)
+            assert (code, "Authentication failed" in err) == (1, True)
         assert trimaran("keys", "revoke", made["id"])[0] == 0
         code, _, err = trimaran("keys", "show", made["id"])
         assert (code, "There is no such access key" in err) == (1, True)

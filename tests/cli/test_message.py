@@ -115,7 +115,7 @@ async def test_a_transaction_happens_or_says_what_keeps_it(node: Gateway, trimar
     done = "acked 1\nnacked 1\nextended 1\nsent 2 to mails\n"
     assert await trimaran("transaction", str(file)) == (0, done, "")
     code, _, said = await trimaran("transaction", "-", stdin=json.dumps(steps).encode())
-    assert (code, "A receipt is stale: nothing was done" in said) == (1, True)
+    assert (code, "A receipt is stale, so the request had no effect" in said) == (1, True)
     assert "$.acks[0].receipts[0]" in said
     assert (await ask(node, "GET", "/v1/queues/mails"))["ready"] == 2
     assert (await trimaran("transaction", "-", stdin=b"{"))[0] == 2

@@ -94,7 +94,7 @@ async def test_environment_provides_url_and_access_key(monkeypatch: pytest.Monke
         make_key(node.client, "THEADMINOFTESTS1", "secret", "admin")
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
         async with AsyncClient() as client:
-            with pytest.raises(AccessDenied, match="It is not known who asks"):
+            with pytest.raises(AccessDenied, match="Authentication failed"):
                 await client.queue("q").create()
         monkeypatch.setenv("TRIMARAN_KEY", "THEADMINOFTESTS1:secret")
         async with AsyncClient() as client:

@@ -69,8 +69,8 @@ BREAKS = {
         ("api/admin/metrics.py", '"trimaran_term"', '"trimaran_epoch"', ["metric trimaran_term"]),
         (
             "api/admin/metrics.py",
-            'is reached.", "peer"',
-            'is reached.", "node"',
+            'is connected.", "peer"',
+            'is connected.", "node"',
             ["metric trimaran_peer_connected: provides"],
         ),
     ],

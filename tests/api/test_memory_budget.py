@@ -1,4 +1,4 @@
-"""What is under way in a gateway has a budget: who sends much, or reads nothing, uses up neither memory nor room."""
+"""The memory budget: a client that uploads a lot or reads nothing exhausts neither memory nor others' capacity."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trimaran.storage.operations.settle import Nack
 MIB = 1024 * 1024
 BUDGET = 64 * MIB
 ATTACK_S = 0.5
-"""How long an attack goes on that does not get on."""
+"""How long a scenario continues without progress."""
 ADMIN, OTHER, SECRET = "TRIADMINADMINADMIN01", "TRIOTHEROTHEROTHER01", "secret"
 HEAD = "POST /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
 
@@ -32,7 +32,7 @@ def reservation(budget: MemoryBudget, address: str, size: int = 0) -> Reservatio
     return held
 
 
-def test_a_party_has_a_share_and_all_have_no_more_than_there_is() -> None:
+def test_memory_budget_limits_each_account_and_the_total() -> None:
     budget = MemoryBudget(BUDGET)
     share = budget.large.share
     one = reservation(budget, "a", share - MIB)
@@ -45,7 +45,7 @@ def test_a_party_has_a_share_and_all_have_no_more_than_there_is() -> None:
     assert [other.resize(0) for other in others] == [True] * 3
 
 
-def test_the_largest_request_finds_room_for_whoever_holds_nothing() -> None:
+def test_memory_budget_admits_the_largest_request_of_an_idle_account() -> None:
     budget = MemoryBudget(1 * MIB)
     one = reservation(budget, "a", 16 * MIB)
     assert not Reservation(budget, "b").resize(SMALL_BYTES + 1)
@@ -53,7 +53,7 @@ def test_the_largest_request_finds_room_for_whoever_holds_nothing() -> None:
     assert Reservation(budget, "b").resize(16 * MIB)
 
 
-def test_what_is_held_goes_over_to_the_key_and_back_in_the_end() -> None:
+def test_reservation_moves_to_the_key_and_is_released() -> None:
     budget = MemoryBudget(BUDGET)
     one = reservation(budget, "a", MIB)
     one.claim("key")
@@ -69,7 +69,7 @@ def test_what_is_held_goes_over_to_the_key_and_back_in_the_end() -> None:
 # --- requests ---------------------------------------------------------------------------------------------------------
 
 
-async def test_a_body_without_room_is_refused_and_a_small_one_served() -> None:
+async def test_exhausted_budget_refuses_a_large_body_and_serves_a_small_one() -> None:
     async with gateway(in_flight_bytes_max=8 * MIB) as node, connected(node.port) as (_, slow):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         slow.write(f"{HEAD}Content-Length: {4 * MIB}\r\n\r\n".encode() + b"x" * 100_000)
@@ -82,14 +82,14 @@ async def test_a_body_without_room_is_refused_and_a_small_one_served() -> None:
         assert (await send(node, "jobs", "small")).status == 201
 
 
-async def test_a_body_that_is_longer_than_allowed_is_refused_before_it_comes() -> None:
+async def test_oversized_body_is_refused_before_it_arrives() -> None:
     async with gateway(request_bytes_max=1000) as node, connected(node.port) as (reader, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(f"{HEAD}Content-Length: 1001\r\n\r\n".encode())
         assert (await reader.readline()).startswith(b"HTTP/1.1 413")
 
 
-async def test_a_body_of_unknown_length_is_counted_as_it_comes() -> None:
+async def test_chunked_body_is_reserved_as_it_arrives() -> None:
     async with gateway(request_bytes_max=3 * MIB) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
 
@@ -107,7 +107,7 @@ async def test_a_body_of_unknown_length_is_counted_as_it_comes() -> None:
         assert node.budget.held == 0
 
 
-async def test_a_head_without_end_is_refused() -> None:
+async def test_oversized_head_is_refused() -> None:
     async with gateway() as node, connected(node.port) as (reader, writer):
         writer.write(b"GET /healthz HTTP/1.1\r\n" + b"".join(b"X-%d: %s\r\n" % (n, b"x" * 1000) for n in range(20)))
         assert (await until_closed(reader)).startswith(b"HTTP/1.1 431 ")
@@ -116,7 +116,7 @@ async def test_a_head_without_end_is_refused() -> None:
 # --- answers ----------------------------------------------------------------------------------------------------------
 
 
-async def test_an_answer_that_is_not_read_is_not_left_to_the_kernel() -> None:
+async def test_unread_response_is_not_buffered_by_the_kernel() -> None:
     async with gateway(body_timeout_ms=500) as node, connected(node.port) as (_, silent):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "x" * MIB)
@@ -130,7 +130,7 @@ async def test_an_answer_that_is_not_read_is_not_left_to_the_kernel() -> None:
                 await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
 
 
-async def test_messages_for_which_there_is_no_room_are_given_back() -> None:
+async def test_exhausted_budget_releases_the_leased_messages() -> None:
     async with gateway(in_flight_bytes_max=8 * MIB) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "x" * MIB)
@@ -153,7 +153,7 @@ async def test_messages_for_which_there_is_no_room_are_given_back() -> None:
 
 
 async def attack(port: int, stack: AsyncExitStack, count: int, head: str, body_bytes: int = 0) -> None:
-    """Send as many requests, of their bodies no more than this, and read nothing."""
+    """Send `count` requests with truncated bodies, and read no response."""
 
     async def begin() -> None:
         _, writer = await stack.enter_async_context(connected(port))
@@ -211,10 +211,10 @@ async def test_memory_budget_holds_under_unauthenticated_uploads_and_unread_resp
         assert 0 < node.budget.held <= BUDGET
 
 
-async def test_what_only_reads_is_refused_when_its_answer_has_no_room(node: Gateway) -> None:
+async def test_exhausted_budget_refuses_a_large_read_only_response(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"tags": {f"{number}": "x" * 240 for number in range(40)}})
     pot = node.budget.small
-    pot.swap("127.0.0.1", 0, pot.share)  # as by answers that were not read
+    pot.swap("127.0.0.1", 0, pot.share)  # as if by unread responses
     assert (await ask(node, "GET", "/v1/queues"))["type"] == "urn:trimaran:busy"
     assert (await ask(node, "PATCH", "/v1/queues/jobs", {"lease_ms": 5000})).status == 200, "it has happened"
     async with node.http.get("/metrics") as scraped:

@@ -1,7 +1,4 @@
-"""Answers that would hold up a gateway if it put them together at once: each attack fills a queue, and asks for it.
-
-Control characters take six bytes in JSON, and as many times as long as letters.
-"""
+"""Responses that would block a gateway if it encoded them in one step. Each scenario fills a queue, and reads it."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ PACKED = {"Content-Type": "application/msgpack"}
 
 
 def _asked(messages: list[dict[str, Any]], method: str, path: str, document: Any = None, **headers: str) -> Attack:
-    """Send the messages, one after another, and ask for them."""
+    """Send the messages one by one, then fetch them."""
 
     async def attack(url: str) -> int:
         async with ClientSession(url) as http:
@@ -46,7 +43,7 @@ async def _schedules(url: str) -> int:
 
 
 def _page(body: str) -> Attack:
-    """Look at a message with this body in the console."""
+    """Open a message with this body in the console."""
 
     async def attack(url: str) -> int:
         async with ClientSession(url) as http:
