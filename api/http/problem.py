@@ -100,7 +100,7 @@ def invalid(field: str, detail: str, remedy: str, limit: int | None = None, stat
     return Problem(status, slug, "The request is not valid", f"{field}: {detail}", **members)
 
 
-TOO_DEEP = f"this is nested too deeply; in a filter, objects are nested at most {FILTER_NESTING_MAX} deep"
+TOO_DEEP = f"this is nested too deeply; in a filter, objects are nested at most {FILTER_NESTING_MAX} levels deep"
 
 
 def too_deep(field: str = "$") -> Problem:
@@ -166,7 +166,7 @@ def quota_detail(refusal: Refused) -> str:
     """Describe an exceeded quota: its owner, the resource, the usage and the limit."""
     what = refusal.detail.replace("_", " ")
     if refusal.code == refusals.SHARE_EXCEEDED:
-        return f"{refusal.queue} has created {refusal.used} {what}, and at most as many remain."
+        return f"{refusal.queue} has created {refusal.used} {what}; at most as many remain."
     return f"{refusal.queue} has {refusal.used} {what}, and its quota is {refusal.limit}."
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.cli.terminal.output import UsageError, json_option
 
-LIMIT = "at most 8 deep"
+LIMIT = "at most 8 levels deep"
 
 
 def nested(depth):
