@@ -221,5 +221,5 @@ def to_problem(error: Exception, method: str) -> Problem:
 
 REMEDIES = {
     "not_done": "The request had no effect. Retry it on any node.",
-    "unknown": "The request may have taken effect. Retry it with the same Idempotency-Key, so that it takes effect once.",
+    "unknown": "The request may have taken effect. Retry it with the same Idempotency-Key to avoid a duplicate.",
 }

@@ -198,7 +198,8 @@ def _problem(refusal: Refused) -> Problem:
     if refusal.code in (refusals.REDRIVE_TO_NOT_FOUND, refusals.REDRIVE_TO_KIND):
         problem.document["field"] = "$.to"
     if refusal.detail:
-        problem.document["detail"] += f" The queue is {refusal.detail}."
+        subject = "task" if refusal.code == refusals.REDRIVE_RUNNING else "queue"
+        problem.document["detail"] += f" The {subject} is {refusal.detail}."
     return problem
 
 

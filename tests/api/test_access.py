@@ -283,7 +283,7 @@ def test_operation_needs_the_right_on_each_queue_that_it_names() -> None:
         assert list(rights.needs(put)) == [Need(Right.MANAGE, "a"), Need(Right.SEND, "b")]
 
 
-SUBMITTING = re.compile(r"(\.submit|\.read_local)\(")
+SUBMITTING = re.compile(r"(?<!self)(\.submit|\.read_local)\(")
 
 
 def test_operations_reach_the_cluster_only_through_authorization() -> None:

@@ -111,7 +111,7 @@ async def test_a_task_that_cannot_go_on_says_why(node: Gateway) -> None:
     told = await ask(node, "GET", f"{PATH}/{task}")
     assert (told["state"], told["moved"]) == ("stopped", 1)
     assert (told["cause"]["code"], told["cause"]["queue"]) == ("redrive_to_full", "trips")
-    assert "nothing is lost" in told["cause"]["remedy"]
+    assert "No message was lost" in told["cause"]["remedy"]
 
 
 async def test_a_repeated_start_under_its_key_is_one_task(node: Gateway) -> None:
@@ -156,7 +156,7 @@ async def test_what_the_rules_refuse_is_told(node: Gateway) -> None:
     await start(node, rate={"messages": 1})
     refused = await start(node)
     assert refused.status == 409
-    assert "It is 1." in refused["detail"]
+    assert "The task is 1." in refused["detail"]
     node.client.lead()
     assert (await ask(node, "POST", f"{PATH}/9/undo", {})).status == 404
     assert (await ask(node, "GET", f"{PATH}/9")).status == 404

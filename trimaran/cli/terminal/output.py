@@ -128,4 +128,4 @@ def json_option(name: str, text: str) -> Any:
     except ValueError as error:
         raise UsageError(f"{name} is not JSON: {error}") from None
     except RecursionError:
-        raise UsageError(f"{name} is nested too deeply: nest objects at most {FILTER_NESTING_MAX} levels deep") from None
+        raise UsageError(f"{name} is nested too deeply: nest at most {FILTER_NESTING_MAX} levels deep") from None
