@@ -35,6 +35,7 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Plan
+from trimaran.storage.records.topics import SigningKey
 from trimaran.storage.settings import QueueSettings
 
 ADMIN, PRODUCER, STRANGER = "TRIADMINADMINADMIN01", "TRIPRODUCERPRODUCE01", "TRISTRANGERSTRANGE01"
@@ -268,7 +269,7 @@ def _blank(kind: type[Any]) -> list[Any]:
         "quota": ["q"],
         "kind": "producer",
     }
-    by_type = {str: "q", int: 1, bytes: b"", bool: True}
+    by_type = {str: "q", int: 1, bytes: b"", bool: True, SigningKey: [b"", b""]}
     required = [field for field in msgspec.structs.fields(kind) if field.required]
     return [by_name.get(field.name, by_type.get(field.type, [])) for field in required]
 

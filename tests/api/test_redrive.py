@@ -68,7 +68,7 @@ async def test_a_long_look_is_continued(node: Gateway) -> None:
     await fail(node, *"abcdefg")
     with (
         patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 2),
-        patch.object(trimaran.api.native.redrive, "LOOKS_MAX", 2),
+        patch.object(trimaran.api.native.redrive, "SCANS_MAX", 2),
     ):
         first = await start(node, dry_run=True)
         assert (first["destinations"], first["complete"], first["after"]) == ({"trips": 4}, False, 4)
