@@ -16,7 +16,7 @@ from trimaran.cli.terminal.output import print_line
 class PatientCluster(Cluster):
     """A cluster whose slow start is a figure, and no failure. If a measurement fails it shows the logs."""
 
-    start_s = 180.0
+    start_timeout_s = 180.0
 
     async def __aexit__(self, *raised: object) -> None:
         await super().__aexit__()

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from tests.chaos.tools import run
-from tests.processes.nodes import GONE_S, POLL_S
+from tests.processes.nodes import EXIT_TIMEOUT_S, POLL_S
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
@@ -47,7 +47,7 @@ class Disk:
 
     def unmount(self) -> None:
         """Take it away. Nobody may use it; threads of a process that was killed may be about to let go of it."""
-        deadline_s = time.monotonic() + GONE_S
+        deadline_s = time.monotonic() + EXIT_TIMEOUT_S
         while True:
             try:
                 run("umount", str(self.place))

@@ -55,8 +55,8 @@ SETTINGS = (
 class Fleet(Cluster):
     """`async with Fleet(directory, 3) as fleet`, in a world of its own. Logs go to `directory`."""
 
-    answer_s = 5.0
-    start_s = RECOVERY_S
+    request_timeout_s = 5.0
+    start_timeout_s = RECOVERY_S
 
     def __init__(
         self, directory: Path, count: int = 3, seed: str = "", broken: str = "", release: Checkout = WORKING_TREE

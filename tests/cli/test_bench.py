@@ -1,4 +1,4 @@
-"""The bench's check, against a queue that keeps its promises and against queues that break one each."""
+"""The benchmark's delivery check, against a correct queue and against queues that each violate one guarantee."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -15,7 +15,7 @@ Break = Callable[["Queue", list[str]], list[str]]
 
 
 class Queue:
-    """A queue in memory, whose answers to receives go through `breaks` first."""
+    """An in-memory queue that passes its receive responses through `breaks`."""
 
     def __init__(self, breaks: Break = lambda queue, bodies: bodies, failures: int = 0) -> None:
         self.ready: list[str] = []
@@ -27,7 +27,7 @@ class Queue:
         self.ready += bodies
         if self.failures:
             self.failures -= 1
-            return web.json_response({"outcome": "unknown"}, status=503)  # and yet it was done
+            return web.json_response({"outcome": "unknown"}, status=503)  # although the send took effect
         return web.json_response({"messages": [{"message_id": 1}] * len(bodies)}, status=201)
 
     async def receive(self, request: web.Request) -> web.Response:
@@ -103,19 +103,19 @@ def damage_one(queue: Queue, bodies: list[str]) -> list[str]:
         (damage_one, Verdict(2 * MESSAGES, 2 * MESSAGES - 1, 1, 0, 1)),
     ],
 )
-async def test_the_check_finds_every_broken_promise(breaks: Break, verdict: Verdict) -> None:
+async def test_bench_check_detects_every_violated_guarantee(breaks: Break, verdict: Verdict) -> None:
     _, found = await load(Queue(breaks))
     assert found == verdict
     assert found.is_clean is (breaks.__name__ == "<lambda>")
 
 
-async def test_a_send_that_was_repeated_may_come_twice() -> None:
+async def test_bench_check_allows_duplicates_of_a_retried_send() -> None:
     results, found = await load(Queue(failures=1))
     assert results[0].retries == 1
     assert found == Verdict(2 * MESSAGES, 2 * MESSAGES, 0, 0, 0)
 
 
-async def test_figures_are_counted() -> None:
+async def test_bench_counts_its_results() -> None:
     (publish, consume, stream), _ = await load(Queue())
     assert [each.workload for each in (publish, consume, stream)] == ["publish", "consume", "stream"]
     assert [each.messages for each in (publish, consume, stream)] == [MESSAGES] * 3
@@ -126,14 +126,14 @@ async def test_figures_are_counted() -> None:
     assert 0 < took.p50_ms <= took.p95_ms <= took.p99_ms <= took.max_ms
 
 
-async def test_a_refusal_ends_it() -> None:
+async def test_bench_stops_when_a_request_is_rejected() -> None:
     async with served(Queue()) as url:
         run = Bench(Plan(urls=[url], queue="missing", messages=9, format="json"))
         with pytest.raises(BenchError, match="refused with 404"):
             await run.publish()
 
 
-async def test_a_node_that_is_gone_is_replaced_by_another() -> None:
+async def test_bench_fails_over_to_another_node() -> None:
     async with served(Queue()) as url:
         run = Bench(Plan(urls=["http://127.0.0.1:1", url], messages=20, format="json", connections=2))
         assert (await run.publish()).messages == 20
@@ -141,6 +141,6 @@ async def test_a_node_that_is_gone_is_replaced_by_another() -> None:
         assert run.verdict().is_clean
 
 
-def test_a_latency_is_told_by_its_quantiles() -> None:
+def test_bench_reports_latency_quantiles() -> None:
     assert quantiles([3.0, 1.0, 2.0], 0.0, 0.5, 0.95, 1.0) == [1.0, 2.0, 3.0, 3.0]
     assert Latency.of(number / 1000 for number in range(100, 0, -1)) == Latency(51.0, 96.0, 100.0, 100.0)

@@ -1,4 +1,4 @@
-"""`trimaran bench sqs`: it does the same by both APIs, and notices what is lost or comes twice."""
+"""`trimaran bench sqs` does the same work through both APIs, and detects lost and duplicated messages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from trimaran.cli.loadgen.sqs import WORKLOADS, Figure, Sqs, compare
 from trimaran.cli.main import run
 
 
-async def test_both_apis_do_the_same_work(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_bench_sqs_does_the_same_work_through_both_apis(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     async with gateway() as node:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
         asked = ["bench", "sqs", "-n", "25", "--rounds", "2", "-c", "4", "--body-bytes", "100"]
@@ -37,7 +39,7 @@ async def test_both_apis_do_the_same_work(monkeypatch: pytest.MonkeyPatch, capsy
 
 
 @pytest.mark.parametrize(("breaks", "said"), [("loses", "1 were lost"), ("doubles", "1 came twice")])
-async def test_a_queue_that_breaks_a_promise_has_no_figures(
+async def test_bench_sqs_reports_no_results_after_a_violated_guarantee(
     breaks: str, said: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waiting: list[str] = []
@@ -67,7 +69,7 @@ async def test_a_queue_that_breaks_a_promise_has_no_figures(
         await runner.cleanup()
 
 
-def test_moto_is_asked_for_in_words_when_it_is_not_there(
+def test_bench_sqs_explains_that_moto_is_missing(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", "/nowhere")

@@ -1,4 +1,4 @@
-"""`trimaran certs`: what it makes is accepted by nodes, guarded from others, and never overwritten unasked."""
+"""`trimaran certs`: nodes accept its files, keys are private, and nothing is overwritten by accident."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Trimaran = Callable[..., tuple[int, str, str]]
 
 @pytest.fixture
 def trimaran(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Trimaran:
-    """Run a command line in an empty directory; returns the exit code, the output, and what was said beside it."""
+    """Run a command in an empty directory and return its exit code, stdout and stderr."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "200")
 
@@ -36,7 +36,7 @@ def contents(directory: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_what_is_made_is_what_a_node_needs_and_only_its_owner_reads_keys(trimaran: Trimaran, tmp_path: Path) -> None:
+def test_certs_are_accepted_by_a_node_and_keys_are_private(trimaran: Trimaran, tmp_path: Path) -> None:
     code, said, _ = trimaran("certs", "init")
     assert (code, "keep it off the nodes" in said) == (0, True)
     code, said, _ = trimaran("certs", "issue", "n1", "n_2", "--host", "box.example", "--host", "10.0.0.1")
@@ -53,7 +53,7 @@ def test_what_is_made_is_what_a_node_needs_and_only_its_owner_reads_keys(trimara
         ), path
 
 
-def test_nothing_is_overwritten_unasked(trimaran: Trimaran, tmp_path: Path) -> None:
+def test_certs_are_overwritten_only_on_request(trimaran: Trimaran, tmp_path: Path) -> None:
     trimaran("certs", "init")
     trimaran("certs", "issue", "n2")
     before = contents(tmp_path)
@@ -77,14 +77,12 @@ def test_nothing_is_overwritten_unasked(trimaran: Trimaran, tmp_path: Path) -> N
         (("show", "."), 1, "holds no certificates"),
     ],
 )
-def test_what_is_refused_and_what_is_said(trimaran: Trimaran, tokens: tuple[str, ...], code: int, said: str) -> None:
+def test_certs_errors_name_the_cause(trimaran: Trimaran, tokens: tuple[str, ...], code: int, said: str) -> None:
     ended, _, errors = trimaran("certs", *tokens)
     assert (ended, said in errors) == (code, True), errors
 
 
-def test_a_host_that_is_none_and_a_key_that_is_not_the_authoritys_are_refused(
-    trimaran: Trimaran, tmp_path: Path
-) -> None:
+def test_certs_reject_an_invalid_host_and_a_mismatched_ca_key(trimaran: Trimaran, tmp_path: Path) -> None:
     trimaran("certs", "init")
     assert (
         "neither an IP address nor an ASCII host name"
@@ -98,7 +96,7 @@ def test_a_host_that_is_none_and_a_key_that_is_not_the_authoritys_are_refused(
     assert not (tmp_path / "trimaran-certs" / "n1").exists()
 
 
-def test_show_tells_names_signers_and_ends(trimaran: Trimaran) -> None:
+def test_certs_show_prints_names_issuers_and_expiry(trimaran: Trimaran) -> None:
     trimaran("certs", "init")
     trimaran("certs", "issue", "n1", "--host", "box.example", "--days", "20")
     code, out, said = trimaran("certs", "show", "--json")
@@ -114,7 +112,7 @@ def test_show_tells_names_signers_and_ends(trimaran: Trimaran) -> None:
     ), "the authority is not among the files looked at"
 
 
-def test_an_end_is_shown_and_no_certificate_outlives_its_authority(trimaran: Trimaran, tmp_path: Path) -> None:
+def test_certs_expiry_is_shown_and_never_exceeds_the_cas(trimaran: Trimaran, tmp_path: Path) -> None:
     directory, long_ago = tmp_path / "trimaran-certs", datetime.now(UTC) - timedelta(days=100)
     create_ca(directory, days=90, now=long_ago)
     issue(directory, ["n1"], days=1000, now=long_ago)
@@ -158,7 +156,7 @@ def test_authority_rotation_keeps_the_seal_key_and_host_names(trimaran: Trimaran
         assert Tls(TlsFiles("new/both.crt", f"{directory}/n1/node.crt", f"{directory}/n1/node.key"), "n1")
 
 
-def test_seal_key_is_taken_over_and_never_replaced(trimaran: Trimaran) -> None:
+def test_seal_key_is_adopted_and_never_replaced(trimaran: Trimaran) -> None:
     trimaran("keys", "seal-key", "used.key")
     trimaran("keys", "seal-key", "other.key")
     used = Path("used.key").read_bytes()

@@ -1,4 +1,4 @@
-"""The command that shows the cluster: who reads it at night finds what to do."""
+"""`trimaran cluster` explains what is wrong and how to fix it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WAITS = "n2 is empty, and waits for a leader of the cluster of n3: start more of
 SHUT_OUT = "its certificate is not accepted; have both nodes the same seal key?"
 
 
-def test_it_says_why_nobody_leads_and_why_a_node_is_not_reached(
+def test_cluster_command_explains_a_missing_leader_and_an_unreachable_node(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nodes = [NodeStatus("n2", "b:1", True, trouble=WAITS), NodeStatus("n3", "c:1", False, trouble=SHUT_OUT)]
@@ -34,7 +34,7 @@ def test_it_says_why_nobody_leads_and_why_a_node_is_not_reached(
     assert said == [f"trimaran: n2: {WAITS}", f"trimaran: n3 cannot be reached: {SHUT_OUT}"]
 
 
-def test_whatever_is_wrong_has_an_exit_code(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_command_has_an_exit_code_for_every_problem(monkeypatch: pytest.MonkeyPatch) -> None:
     status = Status("n1", [NodeStatus("n1", "a:1", True)], [ShardStatus(0, "n1", 1, 1, 1, None)])
     told = msgspec.to_builtins(status) | {"warnings": []}
     monkeypatch.setattr(cli_cluster, "Client", lambda url: SimpleNamespace(request=lambda method, path: told))

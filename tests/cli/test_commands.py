@@ -1,4 +1,4 @@
-"""The command line against a real node: what it prints, and how it ends."""
+"""The CLI against a real node: output and exit codes."""
 
 import asyncio
 import io
@@ -39,7 +39,7 @@ Trimaran = Callable[..., tuple[int, str, str]]
 
 @pytest.fixture
 def trimaran(node: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Trimaran:
-    """Run a command line; returns the exit code, the output, and what was said beside it."""
+    """Run a command and return its exit code, stdout and stderr."""
     monkeypatch.setenv("TRIMARAN_URL", node)
 
     def command(*tokens: str, stdin: bytes = b"") -> tuple[int, str, str]:
@@ -62,7 +62,7 @@ def receive(trimaran: Trimaran, queue: str, *flags: str) -> list[dict[str, objec
     return [json.loads(line) for line in trimaran("receive", queue, "--json", *flags)[1].splitlines()]
 
 
-def test_a_message_is_sent_received_and_acked(trimaran: Trimaran, queue: str) -> None:
+def test_send_receive_and_ack(trimaran: Trimaran, queue: str) -> None:
     assert trimaran("send", queue, "one slööp", "-a", "colour=red") == (0, f"sent message 1 to {queue}\n", "")
     code, said, _ = trimaran("receive", queue)
     assert code == 0
@@ -77,7 +77,7 @@ def test_a_message_is_sent_received_and_acked(trimaran: Trimaran, queue: str) ->
     assert "invalid" in said
 
 
-def test_everything_is_read_again_when_asked(trimaran: Trimaran, queue: str) -> None:
+def test_scrub_runs_on_request(trimaran: Trimaran, queue: str) -> None:
     code, said, errors = trimaran("scrub")
     assert (code, errors) == (0, "")
     assert said.split()[:5] == ["node", "passes", "bytes", "damages", "repairs"]
@@ -88,7 +88,7 @@ def test_everything_is_read_again_when_asked(trimaran: Trimaran, queue: str) -> 
     assert node["scrub"]["bytes"] > 0
 
 
-def test_only_what_a_filter_matches_is_received(trimaran: Trimaran, queue: str) -> None:
+def test_receive_filter_returns_only_matches(trimaran: Trimaran, queue: str) -> None:
     for colour in ("blue", "red", "blue", "red"):
         assert trimaran("send", queue, f"a {colour} boat", "-a", f"colour={colour}")[0] == 0
     wanted = '{"colour": ["red"]}'
@@ -104,11 +104,11 @@ def test_only_what_a_filter_matches_is_received(trimaran: Trimaran, queue: str) 
     assert wanted.replace(" ", "") in trimaran("queues", "show", queue, "--json")[1].replace(" ", "")
 
 
-def test_nothing_to_receive_has_an_exit_code_of_its_own(trimaran: Trimaran, queue: str) -> None:
+def test_receive_from_empty_queue_has_a_distinct_exit_code(trimaran: Trimaran, queue: str) -> None:
     assert trimaran("receive", queue) == (3, "", f"no message is available in {queue}\n")
 
 
-def test_lines_become_messages_in_order_and_ack_takes_them_away(trimaran: Trimaran, queue: str, tmp_path: Path) -> None:
+def test_send_lines_keeps_order_and_ack_removes_the_messages(trimaran: Trimaran, queue: str, tmp_path: Path) -> None:
     lines = [f"line {number}" for number in range(2500)]
     file = tmp_path / "lines.txt"
     file.write_text("\n".join(lines) + "\n")
@@ -128,24 +128,24 @@ def test_lines_become_messages_in_order_and_ack_takes_them_away(trimaran: Trimar
         (b"", ("--", "-x"), ["-x"]),
     ],
 )
-def test_bodies_from_standard_input(
+def test_send_reads_bodies_from_stdin(
     trimaran: Trimaran, queue: str, stdin: bytes, flags: tuple[str, ...], bodies: list[str]
 ) -> None:
     assert trimaran("send", queue, *flags, stdin=stdin)[0] == 0
     assert [message["body"] for message in receive(trimaran, queue, "--max", "9")] == bodies
 
 
-def test_bytes_that_are_no_text_arrive_as_they_are(trimaran: Trimaran, queue: str) -> None:
+def test_binary_bodies_arrive_unchanged(trimaran: Trimaran, queue: str) -> None:
     trimaran("send", queue, "-", stdin=b"\xff\x00\xfe")
     assert receive(trimaran, queue)[0]["body_base64"] == "/wD+"
 
 
-def test_a_body_cannot_steer_the_terminal(trimaran: Trimaran, queue: str) -> None:
+def test_terminal_control_codes_in_bodies_are_escaped(trimaran: Trimaran, queue: str) -> None:
     trimaran("send", queue, "red \x1b[31m alert")
     assert "red \\x1b[31m alert" in trimaran("receive", queue)[1]
 
 
-def test_receipts_are_read_from_standard_input(trimaran: Trimaran, queue: str) -> None:
+def test_receipts_are_read_from_stdin(trimaran: Trimaran, queue: str) -> None:
     trimaran("send", queue, "--file", "-", stdin=b"a\nb\n")
     receipts = "".join(f"{message['receipt']}\n" for message in receive(trimaran, queue, "--max", "2"))
     code, said, _ = trimaran("ack", queue, "-", "--json", stdin=receipts.encode())
@@ -165,14 +165,14 @@ def test_queues_are_listed_purged_and_deleted(trimaran: Trimaran, queue: str) ->
     assert trimaran("queues", "show", queue)[0] == 1
 
 
-def test_the_cluster_is_shown(trimaran: Trimaran) -> None:
+def test_cluster_status_is_shown(trimaran: Trimaran) -> None:
     code, said, _ = trimaran("cluster")
     assert code == 0
     assert "n1" in said
     assert json.loads(trimaran("cluster", "--json")[1])["shards"][0]["leader"] == "n1"
 
 
-def test_a_refusal_tells_what_to_do(trimaran: Trimaran) -> None:
+def test_errors_name_a_remedy(trimaran: Trimaran) -> None:
     code, _, said = trimaran("send", "no-such-queue", "x")
     assert code == 1
     assert said.startswith("trimaran: There is no such queue")
@@ -196,7 +196,7 @@ def test_a_refusal_tells_what_to_do(trimaran: Trimaran) -> None:
         (("nonsense",), "nonsense"),
     ],
 )
-def test_wrong_usage_is_told_and_ends_with_two(trimaran: Trimaran, tokens: tuple[str, ...], said: str) -> None:
+def test_usage_errors_exit_with_code_2(trimaran: Trimaran, tokens: tuple[str, ...], said: str) -> None:
     code, out, err = trimaran(*tokens)
     assert code == 2
     assert said in out + err
@@ -204,13 +204,13 @@ def test_wrong_usage_is_told_and_ends_with_two(trimaran: Trimaran, tokens: tuple
 
 
 @pytest.mark.parametrize("command", ["serve", "local", "send", "receive", "ack", "queues", "cluster", "bench"])
-def test_every_command_explains_itself_with_an_example(trimaran: Trimaran, command: str) -> None:
+def test_help_of_every_command_has_an_example(trimaran: Trimaran, command: str) -> None:
     code, said, _ = trimaran(command, "--help")
     assert code == 0
     assert f"trimaran {command}" in said.split("Usage:")[1].split("\n", 1)[1]
 
 
-def test_help_tells_the_defaults_that_say_something(trimaran: Trimaran) -> None:
+def test_help_shows_meaningful_defaults(trimaran: Trimaran) -> None:
     _, said, _ = trimaran("serve", "--help")
     assert "256GiB" in said
     assert "default: False" not in said
@@ -230,7 +230,9 @@ def test_quotas_are_set_listed_and_deleted(trimaran: Trimaran) -> None:
     assert trimaran("quotas", "delete", "quota-*")[0] == 0
 
 
-def test_keys_are_made_used_and_revoked(trimaran: Trimaran, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_access_keys_are_created_used_and_revoked(
+    trimaran: Trimaran, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     assert "everything" in trimaran("keys")[1]
     code, out, _ = trimaran("keys", "create", "--role", "admin", "--save", "--note", "mine")
@@ -265,7 +267,7 @@ def test_keys_are_made_used_and_revoked(trimaran: Trimaran, monkeypatch: pytest.
         assert trimaran("keys", "revoke", admin)[0] == 0
 
 
-def test_a_seal_key_is_not_replaced(trimaran: Trimaran, tmp_path: Path) -> None:
+def test_seal_key_is_not_replaced(trimaran: Trimaran, tmp_path: Path) -> None:
     path = str(tmp_path / "seal.key")
     assert trimaran("keys", "seal-key", path)[0] == 0
     code, _, err = trimaran("keys", "seal-key", path)

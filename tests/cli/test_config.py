@@ -1,4 +1,4 @@
-"""Configuration: which layer wins, and what is said when it is wrong."""
+"""Node configuration: precedence of the sources, and error messages."""
 
 from pathlib import Path
 from typing import Any
@@ -10,13 +10,13 @@ from trimaran.api.input.values import format_size, parse_size
 from trimaran.node.config import FIELDS, Config, ConfigError, load
 
 
-def test_defaults_make_a_single_node_on_loopback() -> None:
+def test_config_defaults_to_a_single_node_on_loopback() -> None:
     config = load({})
     assert (config.node, config.http, config.raft) == ("n1", "127.0.0.1:7700", "")
     assert config.members == {"n1": ""}, "nobody else can reach it"
 
 
-def test_a_flag_beats_the_environment_which_beats_the_file_which_beats_the_default(tmp_path: Path) -> None:
+def test_config_precedence_is_flag_environment_file_default(tmp_path: Path) -> None:
     file = tmp_path / "trimaran.toml"
     file.write_text('heartbeat_ms = 20\nelection_min_ms = 700\nlog_level = "debug"\nrequest_timeout_ms = 9000\n')
     environment = {"TRIMARAN_HEARTBEAT_MS": "30", "TRIMARAN_ELECTION_MIN_MS": "800", "TRIMARAN_LOG_LEVEL": "error"}
@@ -25,7 +25,7 @@ def test_a_flag_beats_the_environment_which_beats_the_file_which_beats_the_defau
     assert (config.request_timeout_ms, config.election_max_ms) == (9000, 1200)
 
 
-def test_certificates_may_stand_in_a_table_of_the_file(tmp_path: Path) -> None:
+def test_config_file_accepts_a_table_for_certificates(tmp_path: Path) -> None:
     file = tmp_path / "trimaran.toml"
     file.write_text(
         'raft = "10.0.0.1:7800"\n[tls]\nca = "/tls/ca.crt"\ncert = "/tls/node.crt"\nkey = "/tls/node.key"\n'
@@ -39,7 +39,7 @@ def test_certificates_may_stand_in_a_table_of_the_file(tmp_path: Path) -> None:
         load({}, {}, file)
 
 
-def test_variables_that_are_no_settings_are_left_alone() -> None:
+def test_config_ignores_unrelated_environment_variables() -> None:
     assert load({}, {"TRIMARAN_PORT": "tcp://10.0.0.1:7700", "TRIMARAN_URL": "http://x", "HEARTBEAT_MS": "1"}) == load(
         {}
     )
@@ -60,7 +60,7 @@ def test_variables_that_are_no_settings_are_left_alone() -> None:
         ({"raft": "0.0.0.0:7801", "peers": "n1=10.0.0.1:7801,n2=10.0.0.2:7801"}, "raft", "0.0.0.0:7801"),
     ],
 )
-def test_what_is_understood(given: dict[str, Any], field: str, expected: object) -> None:
+def test_config_accepts_valid_values(given: dict[str, Any], field: str, expected: object) -> None:
     assert getattr(load(given), field) == expected
 
 
@@ -105,13 +105,13 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
         ({"public_url": "https://a/?x"}, "expected http(s)://HOST[:PORT][/PATH]"),
     ],
 )
-def test_what_is_refused_and_what_is_said(given: dict[str, Any], said: str) -> None:
+def test_config_rejects_invalid_values_with_the_cause(given: dict[str, Any], said: str) -> None:
     with pytest.raises(ConfigError) as refusal:
         load(given)
     assert said in str(refusal.value)
 
 
-def test_an_error_names_where_the_value_came_from(tmp_path: Path) -> None:
+def test_config_error_names_the_source_of_the_value(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="TRIMARAN_GATEWAYS: 'many'"):
         load({}, {"TRIMARAN_GATEWAYS": "many"})
     file = tmp_path / "trimaran.toml"
@@ -124,7 +124,7 @@ def test_an_error_names_where_the_value_came_from(tmp_path: Path) -> None:
     ("text", "said"),
     [("heartbeat = 1\n", "heartbeat in .* is not a setting"), ("{", "is not valid TOML"), (None, "cannot be read")],
 )
-def test_a_bad_file_is_refused(tmp_path: Path, text: str | None, said: str) -> None:
+def test_config_file_that_is_invalid_is_rejected(tmp_path: Path, text: str | None, said: str) -> None:
     file = tmp_path / "trimaran.toml"
     if text is not None:
         file.write_text(text)
@@ -132,7 +132,7 @@ def test_a_bad_file_is_refused(tmp_path: Path, text: str | None, said: str) -> N
         load({}, {}, file)
 
 
-def test_a_child_process_gets_the_same_settings() -> None:
+def test_config_is_passed_unchanged_to_child_processes() -> None:
     told = {"public_url": "https://queue.example.com:8443/sqs", "trust_forwarded": True}
     config = load({"peers": THREE, "data": "/x/y", "store_bytes_max": "1 GiB"} | told)
     assert Config.from_json(config.to_json()) == config
@@ -140,7 +140,7 @@ def test_a_child_process_gets_the_same_settings() -> None:
         Config.from_json(b'{"node": 1}')
 
 
-def test_every_setting_is_described() -> None:
+def test_config_describes_every_setting() -> None:
     undescribed = [name for name, field in FIELDS.items() if not field.type.__metadata__[0].description]
     assert not undescribed
 
@@ -150,11 +150,11 @@ def test_every_setting_is_described() -> None:
     [("127.0.0.1:1", True), ("127.8.8.8:1", True), ("[::1]:1", True), ("localhost:1", True)]
     + [("0.0.0.0:1", False), ("[::]:1", False), ("10.0.0.1:1", False), ("localhost.example:1", False)],
 )
-def test_what_counts_as_loopback(text: str, loopback: bool) -> None:
+def test_loopback_detection(text: str, loopback: bool) -> None:
     assert Address.parse(text).is_loopback is loopback
     assert str(Address.parse(text)) == text
 
 
-def test_sizes_are_written_as_they_are_read() -> None:
+def test_size_formatting_matches_parsing() -> None:
     assert [format_size(size) for size in (0, 1000, 2**10, 3 * 2**20, 2**38)] == ["0", "1000", "1KiB", "3MiB", "256GiB"]
     assert all(parse_size(format_size(size)) == size for size in (0, 1, 1025, 2**20, 2**40, 2**41 + 1))

@@ -1,4 +1,4 @@
-"""What is printed on a terminal does not steer it."""
+"""CLI output never contains raw terminal control codes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from trimaran.cli.terminal.output import print_json
 
 
-def test_json_is_printed_as_it_is_but_for_what_would_steer_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_escapes_only_terminal_control_codes(capsys: pytest.CaptureFixture[str]) -> None:
     told = {"body": "é 日本 😀 \x1b[2J \x9b2J \u202e \u2066 \x7f"}
     print_json(told)
     line = capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""The command line's client: several nodes, one write."""
+"""The CLI's HTTP client retries on several nodes without duplicating a write."""
 
 import json
 import os
@@ -22,7 +22,7 @@ Request = tuple[str, str, str | None]
 
 @contextmanager
 def server(status: int, answer: object) -> Iterator[tuple[str, list[Request]]]:
-    """A node that always answers this; yields its URL and the requests it saw."""
+    """Run a fake node with a fixed response. Yield its URL and the requests that it received."""
     seen: list[Request] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -49,15 +49,15 @@ def server(status: int, answer: object) -> Iterator[tuple[str, list[Request]]]:
             thread.join()
 
 
-NOBODY = "http://127.0.0.1:1"
+UNREACHABLE = "http://127.0.0.1:1"
 LOST = {"title": "The cluster did not answer", "detail": "No majority", "outcome": "unknown"}
 
 
-def test_nodes_are_tried_in_turn_under_one_idempotency_key() -> None:
+def test_retries_try_nodes_in_turn_with_one_idempotency_key() -> None:
     with ExitStack() as stack:
         troubled, troubled_saw = stack.enter_context(server(503, LOST))
         healthy, healthy_saw = stack.enter_context(server(201, {"ok": True}))
-        client = Client(f"{NOBODY}, {troubled} ,{healthy}/")
+        client = Client(f"{UNREACHABLE}, {troubled} ,{healthy}/")
         assert client.request("POST", "/v1/x", {}) == {"ok": True}
         assert troubled_saw == healthy_saw
         assert healthy_saw[0][2]
@@ -66,27 +66,29 @@ def test_nodes_are_tried_in_turn_under_one_idempotency_key() -> None:
         assert healthy_saw[0][2] != healthy_saw[1][2], "another write has another key"
 
 
-def test_a_read_has_no_key() -> None:
+def test_reads_have_no_idempotency_key() -> None:
     with server(200, {}) as (url, saw):
         Client(url).request("GET", "/v1/queues")
         assert saw == [("GET", "/v1/queues", None)]
 
 
-def test_when_no_node_can_each_is_told_of() -> None:
+def test_error_lists_every_node_when_all_fail() -> None:
     with server(503, LOST) as (url, _), pytest.raises(Unavailable) as trouble:
-        Client(f"{NOBODY},{url}").request("POST", "/v1/x", {})
+        Client(f"{UNREACHABLE},{url}").request("POST", "/v1/x", {})
     assert str(trouble.value).splitlines() == [
-        f"{NOBODY}: connection refused",
+        f"{UNREACHABLE}: connection refused",
         f"{url}: The cluster did not answer: No majority (outcome: unknown)",
     ]
 
 
-def test_a_command_that_fails_says_nothing_else() -> None:
-    done = subprocess.run([*python("trimaran.cli.main"), "queues", "--url", NOBODY], capture_output=True, text=True)
-    assert done.stderr == f"trimaran: {NOBODY}: connection refused\n"
+def test_failed_command_prints_only_its_error() -> None:
+    done = subprocess.run(
+        [*python("trimaran.cli.main"), "queues", "--url", UNREACHABLE], capture_output=True, text=True
+    )
+    assert done.stderr == f"trimaran: {UNREACHABLE}: connection refused\n"
 
 
-def test_a_refusal_is_final() -> None:
+def test_rejected_request_is_not_retried() -> None:
     problem = {"title": "Too large", "detail": "5 bytes are allowed.", "remedy": "Send less."}
     with ExitStack() as stack:
         refusing, _ = stack.enter_context(server(413, problem))
@@ -97,16 +99,16 @@ def test_a_refusal_is_final() -> None:
 
 
 @pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:port", "ftp://x", "http://", "http://a:x"])
-def test_urls_that_are_none(urls: str) -> None:
+def test_invalid_urls_are_rejected(urls: str) -> None:
     with pytest.raises(UsageError):
         Client(urls)
 
 
-def test_a_queues_name_stays_one_path_segment() -> None:
+def test_queue_name_stays_one_path_segment() -> None:
     assert path_of("queue", "../x?y", "ack") == "/v1/queues/..%2Fx%3Fy/ack"
 
 
-def test_a_worker_has_the_key_that_was_saved_for_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_uses_the_saved_access_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("TRIMARAN_KEY", "")
     save("ID", "secret")

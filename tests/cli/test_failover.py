@@ -1,4 +1,4 @@
-"""What `trimaran bench failover` counts and measures, against answers and logs that are known."""
+"""The counts and timings of `trimaran bench failover`, from scripted responses and logs."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from trimaran.cli.local_cluster import LocalNode
 from trimaran.cluster.election_log import ELECTION_STEPS
 
 
-class Wire:
-    """Stands for a connection: gives the answers in order, and notes what was asked."""
+class FakeConnection:
+    """A fake connection that returns scripted responses in order and records the requests."""
 
     def __init__(self, *answers: Response | OSError) -> None:
         self.answers, self.asked = list(answers), list[tuple[str, bytes]]()
@@ -38,33 +38,33 @@ def received(*messages: dict[str, object]) -> Response:
 
 
 @pytest.mark.parametrize("answer", [Response(503, b"{}"), Response(404, b""), ConnectionError("gone")])
-async def test_whatever_is_not_a_success_counts_as_failed(answer: Response | OSError) -> None:
+async def test_failover_bench_counts_every_non_success_as_failed(answer: Response | OSError) -> None:
     ledger = Ledger()
-    await ledger.send(Wire(answer), "")  # type: ignore[arg-type]
+    await ledger.send(FakeConnection(answer), "")  # type: ignore[arg-type]
     assert sum(ledger.failures.values()) == 1
     assert not ledger.accepted
     assert not ledger.acknowledged_s
 
 
-async def test_an_acknowledged_message_must_come_and_come_as_one() -> None:
+async def test_failover_bench_requires_each_confirmed_send_to_arrive_as_one_message() -> None:
     ledger = Ledger()
-    wire = Wire(*[Response(201, b"")] * 3, received(delivery(0, 7), delivery(1, 8)), Response(200, b""))
+    wire = FakeConnection(*[Response(201, b"")] * 3, received(delivery(0, 7), delivery(1, 8)), Response(200, b""))
     for _ in range(3):
         await ledger.send(wire, "")  # type: ignore[arg-type]
     assert await ledger.consume(wire, 0) == 2  # type: ignore[arg-type]
     assert ledger.accepted - ledger.received.keys() == {2}
-    again = Wire(received(delivery(1, 8), delivery(0, 9)), Response(200, b""))
+    again = FakeConnection(received(delivery(1, 8), delivery(0, 9)), Response(200, b""))
     await ledger.consume(again, 0)  # type: ignore[arg-type]
     assert ledger.doubled == 1, "the same number under another id is another message; under its own it came again"
 
 
-async def test_a_key_is_sent_along() -> None:
-    wire = Wire(Response(201, b""))
+async def test_failover_bench_sends_a_key() -> None:
+    wire = FakeConnection(Response(201, b""))
     await Ledger().send(wire, "", key="k1")  # type: ignore[arg-type]
     assert wire.asked[0][1] == b"Idempotency-Key: k1\r\n"
 
 
-async def test_a_node_that_cannot_be_reached_is_a_failure() -> None:
+async def test_failover_bench_counts_an_unreachable_node_as_failure() -> None:
     ledger = Ledger()
     load = Load(ledger, ["http://127.0.0.1:1"], 1, 64)
     while not ledger.failures:
@@ -73,14 +73,14 @@ async def test_a_node_that_cannot_be_reached_is_a_failure() -> None:
     assert "Connect" in next(iter(ledger.failures))
 
 
-def test_the_longest_gap_reaches_over_the_beginning_and_the_end() -> None:
+def test_failover_bench_longest_gap_includes_start_and_end() -> None:
     assert longest_gap_ms([1.0, 2.0, 2.5, 3.0], 2.1, 3.1) == pytest.approx(500)
     assert longest_gap_ms([1.0, 3.0], 2.0, 3.1) == pytest.approx(2000)
     assert longest_gap_ms([1.9, 2.0], 2.0, 3.0) == pytest.approx(1000)
     assert longest_gap_ms([], 2.0, 3.0) == pytest.approx(1000)
 
 
-def test_the_timeline_is_what_the_winner_did(tmp_path: Path) -> None:
+def test_failover_bench_timeline_follows_the_election_winner(tmp_path: Path) -> None:
     nodes = [LocalNode(name, tmp_path, 7700, "") for name in ("n1", "n2", "n3")]
     shard = {"process": "shard-0"}
     lines = {
@@ -113,7 +113,7 @@ def test_the_timeline_is_what_the_winner_did(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"failures": {"send: 503": 1}}, {"lost": 1}, {"doubled": 1}])
-def test_only_a_run_without_fault_is_clean(wrong: dict[str, object]) -> None:
+def test_failover_bench_run_is_clean_only_without_faults(wrong: dict[str, object]) -> None:
     fine: dict[str, object] = {"planned": False, "requests": {}, "failures": {}, "sent": 9, "lost": 0, "doubled": 0}
     rounds = [Round("n1", float(n), n, n, n, {"elected": n, **({"asked": 1} if n > 1 else {})}) for n in (1, 2, 3)]
     assert Findings(rounds=rounds, **fine).is_clean  # type: ignore[arg-type]

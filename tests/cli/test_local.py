@@ -23,7 +23,7 @@ pytestmark = pytest.mark.processes
 
 
 def first_port(nodes: int) -> int:
-    """The first of enough free ports in a row, with as many where their raft ports will be."""
+    """Return the first of `nodes` consecutive free ports whose corresponding Raft ports are also free."""
     for port in range(20_000, 30_000, 10):
         if all(is_free(port + number + offset) for number in range(nodes) for offset in (0, RAFT_PORT_OFFSET)):
             return port
@@ -63,7 +63,7 @@ class Local:
             )
 
     def ask(self, method: str, path: str, content: bytes | None = None) -> bytes:
-        """A request to the first node."""
+        """Send a request to the first node."""
         request = urllib.request.Request(
             f"http://127.0.0.1:{self.port}{path}", content, {"Content-Type": "application/json"}, method=method
         )
@@ -71,7 +71,7 @@ class Local:
             return bytes(answer.read())
 
     def groups(self) -> list[int]:
-        """The process groups that it told of."""
+        """Return the process groups of the nodes that the command reported."""
         return [int(found) for found in re.findall(r"process group (\d+)", self.output.read_text())]
 
     async def started(self) -> list[int]:
@@ -90,7 +90,7 @@ class Local:
 
 
 def members(group: int) -> list[str]:
-    """Pids of the living processes of a group."""
+    """Return the PIDs of the running processes in a group."""
     shown = subprocess.run(["pgrep", "-g", str(group), "-r", "S,R,D"], capture_output=True, text=True, check=False)
     return shown.stdout.split()
 
@@ -114,7 +114,7 @@ async def all_gone(groups: list[int]) -> None:
 
 
 @pytest.mark.parametrize("local", [3], indirect=True)
-async def test_a_node_that_was_killed_is_started_again_and_sigterm_ends_everything(local: Local) -> None:
+async def test_local_restarts_a_killed_node_and_stops_all_on_sigterm(local: Local) -> None:
     groups = await local.started()
     assert len(groups) == 3
     assert all(members(group) for group in groups)
@@ -131,13 +131,13 @@ async def test_a_node_that_was_killed_is_started_again_and_sigterm_ends_everythi
 
 
 @pytest.mark.parametrize("local", [1], indirect=True)
-async def test_nothing_is_imported_from_the_current_folder(local: Local) -> None:
+async def test_local_imports_nothing_from_the_current_directory(local: Local) -> None:
     await local.started()
     assert not (local.folder / "ran").exists()
 
 
 @pytest.mark.parametrize("local", [1], indirect=True)
-async def test_when_it_is_killed_itself_no_node_survives(local: Local) -> None:
+async def test_local_leaves_no_node_running_when_killed(local: Local) -> None:
     groups = await local.started()
     local.process.kill()
     local.process.wait()
@@ -145,7 +145,7 @@ async def test_when_it_is_killed_itself_no_node_survives(local: Local) -> None:
 
 
 @pytest.mark.parametrize("local", [1], indirect=True)
-async def test_an_occupied_port_is_told_and_ends_it(local: Local, tmp_path: Path) -> None:
+async def test_local_exits_with_an_error_if_a_port_is_in_use(local: Local, tmp_path: Path) -> None:
     await local.started()
     argv = (sys.executable, "-m", "trimaran.cli.main", "local", "--nodes", "1", "--data", str(tmp_path / "other"))
     second = await asyncio.create_subprocess_exec(
@@ -163,7 +163,7 @@ async def test_an_occupied_port_is_told_and_ends_it(local: Local, tmp_path: Path
 
 
 @pytest.mark.parametrize("local", [1], indirect=True)
-async def test_data_is_kept_between_runs_unless_a_fresh_start_is_asked_for(local: Local) -> None:
+async def test_local_keeps_data_between_runs_unless_started_fresh(local: Local) -> None:
     def queues() -> object:
         return [queue["queue"] for queue in json.loads(local.ask("GET", "/v1/queues"))["queues"]]
 

@@ -1,5 +1,7 @@
-"""`trimaran message`, `transaction`, `nack`, `extend`, and all that `send` and `queues create` can say: against a
-gateway in the same process."""
+"""`trimaran message`, `transaction`, `nack`, `extend`, and all options of `send` and `queues create`.
+
+The gateway runs in the test process.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ async def node() -> AsyncIterator[Gateway]:
 
 @pytest.fixture
 async def trimaran(node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Trimaran:
-    """Run a command line beside the gateway's loop: exit code, output, and what was said beside it."""
+    """Run a command outside the gateway's event loop and return its exit code, stdout and stderr."""
     monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
 
     async def command(*tokens: str, stdin: bytes = b"") -> tuple[int, str, str]:
@@ -40,7 +42,7 @@ async def trimaran(node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytes
     return command
 
 
-async def test_messages_are_listed_found_and_shown(node: Gateway, trimaran: Trimaran) -> None:
+async def test_messages_are_listed_searched_and_shown(node: Gateway, trimaran: Trimaran) -> None:
     await trimaran("send", "jobs", "a red buoy", "--key", "order-7", "--priority", "9", "-a", "colour=red")
     await trimaran("send", "jobs", "later", "--delay", "5s")
     code, said, _ = await trimaran("message", "list", "jobs")
@@ -56,14 +58,14 @@ async def test_messages_are_listed_found_and_shown(node: Gateway, trimaran: Trim
     assert "message 1, leased by w until " in (await trimaran("message", "get", "jobs", "1"))[1]
 
 
-async def test_as_many_messages_are_listed_as_asked_for(node: Gateway, trimaran: Trimaran) -> None:
+async def test_message_list_respects_the_requested_count(node: Gateway, trimaran: Trimaran) -> None:
     await send(node, "jobs", *map(str, range(1000)))
     await send(node, "jobs", *map(str, range(1000)))
     _, said, _ = await trimaran("message", "list", "jobs", "--after", "500", "--max", "1200", "--json")
     assert [json.loads(line)["message_id"] for line in said.splitlines()] == list(range(501, 1701))
 
 
-async def test_a_message_is_changed_and_cancelled(node: Gateway, trimaran: Trimaran) -> None:
+async def test_message_is_updated_and_cancelled(node: Gateway, trimaran: Trimaran) -> None:
     await send(node, "jobs", "a")
     tokens = ("--at", "2023-11-14T22:13:21Z", "--ttl", "1000ms", "--priority", "3", "-a", "colour=blue")
     assert await trimaran("message", "change", "jobs", "1", *tokens) == (0, "message 1 of jobs is changed\n", "")
@@ -78,7 +80,7 @@ async def test_a_message_is_changed_and_cancelled(node: Gateway, trimaran: Trima
     assert (code, said.startswith("trimaran: There is no such message")) == (1, True)
 
 
-async def test_a_message_tells_its_history_and_why_it_waits(node: Gateway, trimaran: Trimaran) -> None:
+async def test_message_shows_its_history_and_why_it_is_waiting(node: Gateway, trimaran: Trimaran) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"history_ms": 60_000})
     await send(node, "jobs", "a")
     assert "waiting for its turn" in (await trimaran("message", "why", "jobs", "1"))[1]
@@ -100,7 +102,7 @@ async def test_a_message_tells_its_history_and_why_it_waits(node: Gateway, trima
     assert await trimaran("nack", "jobs", "-") == (0, "", "no receipts on standard input: nothing was nacked\n")
 
 
-async def test_a_transaction_happens_or_says_what_keeps_it(node: Gateway, trimaran: Trimaran, tmp_path: Path) -> None:
+async def test_transaction_commits_or_reports_why_not(node: Gateway, trimaran: Trimaran, tmp_path: Path) -> None:
     await trimaran("queues", "create", "mails")
     await send(node, "jobs", "a", "b", "c")
     one, two, three = await receipts(node, "jobs")
@@ -122,9 +124,7 @@ async def test_a_transaction_happens_or_says_what_keeps_it(node: Gateway, trimar
     assert (await trimaran("transaction", str(tmp_path / "none")))[0] == 2
 
 
-async def test_a_message_is_sent_with_every_option_and_a_queue_created_with_any_setting(
-    node: Gateway, trimaran: Trimaran
-) -> None:
+async def test_send_accepts_every_option_and_queue_create_every_setting(node: Gateway, trimaran: Trimaran) -> None:
     settings = ("dead_letter_queue=dead", "attempts_max=5", 'rate={"messages": 3}', "dedup_window_ms=1000")
     tokens = [token for setting in settings for token in ("--set", setting)]
     assert (await trimaran("queues", "create", "mails", "--lease", "5s", *tokens))[0] == 0
@@ -141,7 +141,7 @@ async def test_a_message_is_sent_with_every_option_and_a_queue_created_with_any_
     ]
 
 
-async def test_the_end_of_a_message_is_waited_for(trimaran: Trimaran, node: Gateway) -> None:
+async def test_await_waits_for_the_final_state_of_a_message(trimaran: Trimaran, node: Gateway) -> None:
     for _ in range(2):
         await trimaran("send", "jobs", "a", "--key", "k", "--unique")
     code, said, _ = await trimaran("message", "await", "jobs", "--key", "k")

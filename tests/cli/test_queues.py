@@ -1,4 +1,4 @@
-"""`trimaran queues`: one setting is changed, and nothing else with it."""
+"""`trimaran queues`: changing one setting leaves the others unchanged."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def settings(trimaran: Trimaran, queue: str) -> dict[str, object]:
     return dict(json.loads((await trimaran("queues", "show", queue, "--json"))[1])["settings"])
 
 
-async def test_setting_one_thing_leaves_the_others(trimaran: Trimaran) -> None:
+async def test_queue_set_leaves_other_settings_unchanged(trimaran: Trimaran) -> None:
     await trimaran("queues", "create", "dead")
     await trimaran("queues", "create", "mails", "--set", "attempts_max=2", "--set", "dead_letter_queue=dead")
     before = await settings(trimaran, "mails")
@@ -33,7 +33,7 @@ async def test_setting_one_thing_leaves_the_others(trimaran: Trimaran) -> None:
     assert "already" in (await trimaran("queues", "set", "mails", "fair=true"))[1]
 
 
-async def test_a_queue_that_exists_is_not_created_over(trimaran: Trimaran) -> None:
+async def test_queue_create_does_not_overwrite_an_existing_queue(trimaran: Trimaran) -> None:
     await trimaran("queues", "create", "mails", "--set", "attempts_max=2")
     before = await settings(trimaran, "mails")
     assert (await trimaran("queues", "create", "mails"))[0] == 0
@@ -44,21 +44,21 @@ async def test_a_queue_that_exists_is_not_created_over(trimaran: Trimaran) -> No
     assert await settings(trimaran, "mails") == before
 
 
-async def test_what_is_missing_is_named_with_the_command_that_makes_it(trimaran: Trimaran) -> None:
+async def test_missing_resource_error_names_the_command_that_creates_it(trimaran: Trimaran) -> None:
     code, _, said = await trimaran("send", "order", "x")
     assert code == 1
     assert "no such queue: order" in said
     assert "trimaran queues create order" in said
 
 
-async def test_a_setting_that_cannot_be_is_refused_and_named(node: Gateway) -> None:
+async def test_invalid_queue_setting_is_rejected_by_name(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/q", {"fifo": False})
     assert "$.lease_ms" in str((await ask(node, "PATCH", "/v1/queues/q", {"lease_ms": -1}))["detail"])
     assert (await ask(node, "PATCH", "/v1/queues/q", {"leas_ms": 1})).status == 400
     assert (await ask(node, "PATCH", "/v1/queues/none", {"lease_ms": 1000})).status == 404
 
 
-async def test_a_list_that_was_cut_says_so(trimaran: Trimaran) -> None:
+async def test_queue_list_reports_truncation(trimaran: Trimaran) -> None:
     await trimaran("queues", "create", "q")
     for _ in range(3):
         await trimaran("send", "q", "x")

@@ -1,4 +1,4 @@
-"""The command for the worst day, on the directories of a node that does not run."""
+"""Disaster recovery from the data directory of a stopped node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ AT_MS = 1_700_000_000_000
 
 
 class Terminal(io.StringIO):
-    """Somebody who types."""
+    """Standard input that appears to be an interactive terminal."""
 
     def isatty(self) -> bool:
         return True
@@ -34,7 +34,7 @@ class Terminal(io.StringIO):
 
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
-    """What n1 has: two shards, each with two entries, none of them known to be acknowledged."""
+    """Create the data of n1: two shards with two entries each, none known to be committed."""
     identity = claim_directory(tmp_path, "n1", PEERS)
     for shard in range(2):
         name = f"shard {shard} of node n1 of cluster {identity.cluster}"
@@ -61,7 +61,7 @@ def memberships(data: Path) -> list[Membership]:
         return [found.membership for found in node.summarize()]
 
 
-def test_it_shows_what_there_is_and_changes_nothing(
+def test_recover_shows_the_state_and_changes_nothing(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = memberships(data)
@@ -77,7 +77,7 @@ def test_it_shows_what_there_is_and_changes_nothing(
 
 
 @pytest.mark.parametrize("typed", ["", "yes\n", "n1\n"], ids=["there is no terminal", "yes", "the node's name"])
-def test_without_the_clusters_name_nothing_is_done(
+def test_recover_does_nothing_without_the_cluster_name(
     typed: str, data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = memberships(data)
@@ -86,7 +86,7 @@ def test_without_the_clusters_name_nothing_is_done(
     assert memberships(data) == before
 
 
-def test_a_pipe_is_nobody_who_means_it(
+def test_recover_does_not_accept_confirmation_from_a_pipe(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (before, _) = memberships(data)
@@ -96,7 +96,7 @@ def test_a_pipe_is_nobody_who_means_it(
     assert memberships(data)[0] == before
 
 
-def test_what_may_be_lost_is_said_before_it_is_asked(
+def test_recover_warns_of_data_loss_before_the_prompt(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_damage_record(data / "shard-1", DamageRecord("a checksum is wrong"))
@@ -120,7 +120,7 @@ def test_what_may_be_lost_is_said_before_it_is_asked(
         assert words in before
 
 
-def test_every_shard_is_another_cluster_then_and_the_same_one(
+def test_recover_moves_all_shards_to_the_same_new_cluster(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = memberships(data)[0].cluster
@@ -132,7 +132,7 @@ def test_every_shard_is_another_cluster_then_and_the_same_one(
     assert f"n1 is now the only node of cluster {first.cluster}" in said
     assert read_members(data / "shard-0") == read_members(data / "shard-1") == first, "whom it asks if it is damaged"
 
-    # Interrupted between two shards, or not sure: it is done again, under the name it has now.
+    # After an interruption between two shards, or when in doubt, repeat the command with the cluster's new name.
     assert recover(data, capsys, monkeypatch, "--force", "--confirm", old)[0] == 2
     write_members(data / "shard-0", Membership(old, {"n1": "older:1"}))
     assert recover(data, capsys, monkeypatch, "--force", "--confirm", first.cluster)[0] == 0
@@ -142,7 +142,7 @@ def test_every_shard_is_another_cluster_then_and_the_same_one(
     assert again.members == {"n1": "h:1"}
 
 
-def test_the_address_is_what_the_node_remembers_beside_its_store(
+def test_recover_uses_the_address_saved_beside_the_store(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = memberships(data)[0].cluster
@@ -151,7 +151,7 @@ def test_the_address_is_what_the_node_remembers_beside_its_store(
     assert memberships(data)[1].members == {"n1": PEERS["n1"]}
 
 
-def test_what_cannot_be_recovered_is_refused_with_a_reason(
+def test_recover_rejects_unrecoverable_data_with_a_reason(
     data: Path,
     tmp_path_factory: pytest.TempPathFactory,
     capsys: pytest.CaptureFixture[str],

@@ -13,7 +13,7 @@ from trimaran.cli.main import run
 
 
 class Shell:
-    """Runs commands beside the gateway's loop."""
+    """Runs commands outside the gateway's event loop."""
 
     def __init__(self, node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
@@ -26,7 +26,7 @@ class Shell:
         return code, said.out, said.err
 
 
-async def test_dead_letters_are_looked_at_redriven_and_taken_back(
+async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with gateway() as node:
@@ -53,7 +53,7 @@ async def test_dead_letters_are_looked_at_redriven_and_taken_back(
         assert "cancelled" in (await shell("list", "dead"))[1]
 
 
-async def test_a_task_that_was_stopped_says_why_and_fails(
+async def test_redrive_that_was_stopped_fails_with_the_reason(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with gateway() as node:
@@ -76,6 +76,6 @@ async def test_a_task_that_was_stopped_says_why_and_fails(
         (("start", ""), "name is empty"),
     ],
 )
-def test_wrong_usage_is_told(tokens: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_redrive_reports_usage_errors(tokens: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["redrive", *tokens]) == 2
     assert said in capsys.readouterr().err

@@ -12,7 +12,7 @@ from trimaran.cli.main import run
 
 
 @pytest.mark.parametrize("kind", ["producer", "consumer"])
-async def test_they_are_registered_listed_and_forgotten(
+async def test_registrations_are_created_listed_and_deleted(
     kind: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with gateway() as node:

@@ -11,7 +11,7 @@ from tests.api.fake_client import gateway
 from trimaran.cli.main import run
 
 
-async def test_a_schedule_is_put_looked_at_paused_resumed_and_deleted(
+async def test_schedule_is_created_shown_paused_resumed_and_deleted(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with gateway() as node:
@@ -57,7 +57,7 @@ async def test_a_schedule_is_put_looked_at_paused_resumed_and_deleted(
         assert (code, "There is no such schedule" in said) == (1, True)
 
 
-async def test_a_schedule_publishes_to_a_topic(
+async def test_schedule_publishes_to_a_topic(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with gateway() as node:

@@ -1,4 +1,4 @@
-"""The command that has everything read again: whom it waits for, and how it ends."""
+"""`trimaran scrub`: which nodes it waits for, and its exit codes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from trimaran.cli import scrub as cli_scrub
 from trimaran.cli.main import run
 
-ASKED_MS = 1000
+REQUESTED_MS = 1000
 
 
 def node(name: str, began_ms: int, *, damages: int = 0, reachable: bool = True, **more: Any) -> dict[str, Any]:
@@ -20,7 +20,7 @@ def node(name: str, began_ms: int, *, damages: int = 0, reachable: bool = True, 
 
 @pytest.fixture
 def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any]]]]:
-    """What `GET /v1/cluster` says, time after time; all of it must have been asked for."""
+    """Script successive responses to `GET /v1/cluster`. The test must consume all of them."""
     told: list[list[dict[str, Any]]] = []
 
     class Scripted:
@@ -28,7 +28,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
 
         def request(self, method: str, path: str) -> dict[str, Any]:
             if method == "POST":
-                return {"asked_ms": ASKED_MS}
+                return {"asked_ms": REQUESTED_MS}
             return {"nodes": told.pop(0)}
 
     monkeypatch.setattr(cli_scrub, "Client", Scripted)
@@ -37,32 +37,32 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
     assert not told
 
 
-def test_a_pass_that_was_under_way_when_it_asked_does_not_count(answers: list[list[dict[str, Any]]]) -> None:
-    answers += [[node("n1", 0)], [node("n1", 0)], [node("n1", ASKED_MS - 1)], [node("n1", ASKED_MS)]]
+def test_scrub_ignores_a_pass_that_started_before_the_request(answers: list[list[dict[str, Any]]]) -> None:
+    answers += [[node("n1", 0)], [node("n1", 0)], [node("n1", REQUESTED_MS - 1)], [node("n1", REQUESTED_MS)]]
     assert run(["scrub"]) == 0
 
 
-def test_it_waits_for_all_that_can_be_reached_and_names_the_others(
+def test_scrub_waits_for_reachable_nodes_and_names_the_others(
     answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     away = node("n3", 0, reachable=False)
     answers += [
         [node("n1", 0), node("n2", 0), away],
-        [node("n1", ASKED_MS), node("n2", 0), away],
-        [node("n1", ASKED_MS), node("n2", ASKED_MS), away],
+        [node("n1", REQUESTED_MS), node("n2", 0), away],
+        [node("n1", REQUESTED_MS), node("n2", REQUESTED_MS), away],
     ]
     assert run(["scrub"]) == 1
     assert "n3 is unreachable" in capsys.readouterr().err
 
 
-def test_damage_ends_the_wait_and_is_told(
+def test_scrub_stops_waiting_and_reports_damage(
     answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     ailing = {"n2": "a checksum is wrong"}
     answers += [
         [node("n1", 0, damages=2), node("n2", 0, damages=1)],
-        [node("n1", ASKED_MS, damages=2), node("n2", 0, damages=1)],
-        [node("n1", ASKED_MS, damages=2, ailing=ailing, disagreement="they differ"), node("n2", 0, damages=2)],
+        [node("n1", REQUESTED_MS, damages=2), node("n2", 0, damages=1)],
+        [node("n1", REQUESTED_MS, damages=2, ailing=ailing, disagreement="they differ"), node("n2", 0, damages=2)],
     ]
     assert run(["scrub"]) == 1
     said = capsys.readouterr().err
@@ -70,7 +70,7 @@ def test_damage_ends_the_wait_and_is_told(
     assert "they differ" in said
 
 
-def test_it_does_not_wait_for_ever(answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]) -> None:
+def test_scrub_wait_times_out(answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]) -> None:
     answers += [[node("n1", 0)], [node("n1", 0)]]
     assert run(["scrub", "--timeout-s", "-1"]) == 1
     assert "n1 did not finish within" in capsys.readouterr().err

@@ -11,7 +11,7 @@ from tests.api.fake_client import gateway
 from trimaran.cli.main import run
 
 
-async def test_topics_are_made_subscribed_tried_published_to_and_asked_about(
+async def test_topics_are_created_subscribed_tested_published_to_and_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with gateway() as node:
@@ -77,6 +77,6 @@ async def test_topics_are_made_subscribed_tried_published_to_and_asked_about(
         (("publish", "t", "x", "-a", "kind"), "is not NAME=VALUE"),
     ],
 )
-def test_wrong_usage_is_told(tokens: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_topics_report_usage_errors(tokens: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["topics", *tokens]) == 2
     assert said in capsys.readouterr().err

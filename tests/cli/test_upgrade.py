@@ -1,4 +1,4 @@
-"""`cluster may-stop` and `cluster upgrade`, against scripted answers of `GET /v1/cluster`."""
+"""`cluster may-stop` and `cluster upgrade`, against scripted responses to `GET /v1/cluster`."""
 
 import io
 import json

@@ -57,7 +57,7 @@ def install(source: Path | str, extra: str, environment: Path, *options: str) ->
 
 
 def needed(package: Distribution, extra: str = "") -> Iterator[Distribution]:
-    """What a package asks for, and what that asks for."""
+    """Yield the direct and transitive dependencies of a package."""
     for requirement in map(Requirement, package.requires or ()):
         if requirement.marker is None or requirement.marker.evaluate({"extra": extra}):
             library = distribution(requirement.name)
@@ -78,7 +78,7 @@ def packages(environment: Path) -> Path:
 
 
 async def call(environment: Path, *arguments: str) -> tuple[int | None, str]:
-    """Run the command of an environment; return its code, and all that it said."""
+    """Run the `trimaran` command of an environment and return its exit code and output."""
     process = await asyncio.create_subprocess_exec(
         environment / "bin/trimaran",
         *arguments,
@@ -91,7 +91,7 @@ async def call(environment: Path, *arguments: str) -> tuple[int | None, str]:
 
 
 def node(environment: Path, data: Path) -> Cluster:
-    """A node of that environment; not started yet."""
+    """Return a single-node cluster that runs from the environment. It is not started yet."""
     cluster = Cluster(data, count=1)
     argv = cluster.nodes["n1"].argv
     argv[: argv.index("serve")] = [str(environment / "bin/trimaran")]

@@ -1,6 +1,6 @@
-"""Prometheus's tool that tests alerts: where it is, and how it comes there. `make test` gets it.
+"""Finds and installs promtool, which tests Prometheus alerts. `make test` installs it.
 
-It is taken out of Debian's package, which is not installed: that would start a Prometheus.
+The binary is extracted from Debian's package, because installing the package would start a Prometheus server.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ INSTALL_S = 300
 
 
 def find() -> str | None:
-    """The tool, or None."""
+    """Return the path of promtool, or None."""
     return shutil.which("promtool") or (str(OWN) if OWN.exists() else None)
 
 
 def need() -> str:
-    """The tool; without it the test is skipped, and says how to get it."""
+    """Return the path of promtool, or skip the test with instructions for installing it."""
     return find() or pytest.skip("this is tested with promtool: python -m tests.deploy.promtool")
 
 
 def install() -> None:
-    """Get the tool, if this is a Debian machine that reaches its packages."""
+    """Download promtool, if this is a Debian machine with access to its package repository."""
     if find() is not None or shutil.which("apt-get") is None:
         return
     sys.stderr.write(f"==> getting promtool, of the package {PACKAGE}\n")

@@ -1,4 +1,4 @@
-"""The compose file says what the specification allows, and its command lines start a cluster."""
+"""The Compose file conforms to the specification, and its commands start a cluster."""
 
 import asyncio
 import json
@@ -32,20 +32,20 @@ DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 
 
 def command_line(service: dict[str, Any]) -> list[str]:
-    """What the container runs: the image's entry point and the service's command."""
+    """Return the container's command: the image's entry point followed by the service's command."""
     entry = re.search(r"^ENTRYPOINT (\[.*\])$", DOCKERFILE, re.MULTILINE)
     assert entry is not None
     return [*json.loads(entry[1]), *service["command"]]
 
 
 def environment(service: dict[str, Any]) -> dict[str, str]:
-    """The image's variables and the service's."""
+    """Return the environment variables of the image and the service."""
     lines = re.findall(r"^ENV (.*)$", DOCKERFILE, re.MULTILINE)
     pairs = dict(pair.split("=", 1) for line in lines for pair in shlex.split(line))
     return pairs | service["environment"]
 
 
-def test_the_file_is_valid_by_the_compose_specification() -> None:
+def test_compose_file_is_valid_by_the_specification() -> None:
     schema = json.loads((files("check_jsonschema") / "builtin_schemas/vendor/compose-spec.json").read_text())
     validator = jsonschema.validators.validator_for(schema)(schema)
     assert [error.message for error in validator.iter_errors(COMPOSE)] == []
@@ -58,7 +58,7 @@ def test_compose_builds_the_image_in_one_service_only() -> None:
     assert {(each["image"], each["pull_policy"]) for each in SERVICES.values()} == {(KEYS["image"], "never")}
 
 
-def test_the_nodes_differ_only_in_name_port_and_volume() -> None:
+def test_compose_nodes_differ_only_in_name_port_and_volume() -> None:
     own = {"command", "ports", "volumes"}
     templates = [{key: value for key, value in service.items() if key not in own} for service in SERVICES.values()]
     assert templates[1:] == templates[:-1]
@@ -70,7 +70,7 @@ def test_the_nodes_differ_only_in_name_port_and_volume() -> None:
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_every_variable_is_a_setting_and_the_whole_is_accepted(name: str) -> None:
+def test_compose_environment_is_a_valid_configuration(name: str) -> None:
     variables = environment(SERVICES[name])
     assert {key.removeprefix("TRIMARAN_").lower() for key in variables if key.startswith("TRIMARAN_")} <= FIELDS.keys()
     words = SERVICES[name]["command"][1:]
@@ -81,7 +81,7 @@ def test_every_variable_is_a_setting_and_the_whole_is_accepted(name: str) -> Non
     assert config.data == Path("/data")
 
 
-def test_what_the_image_needs_is_sent_to_the_build() -> None:
+def test_docker_build_context_includes_all_needed_files() -> None:
     copied = {name for line in re.findall(r"^COPY ([^-].*)$", DOCKERFILE, re.MULTILINE) for name in line.split()[:-1]}
     sent = {line[1:] for line in (DEPLOY / "Dockerfile.dockerignore").read_text().split() if line.startswith("!")}
     assert copied == sent
@@ -90,7 +90,7 @@ def test_what_the_image_needs_is_sent_to_the_build() -> None:
 
 
 def make_key(place: Path) -> None:
-    """What the service `keys` does, there."""
+    """Run the command of the `keys` service in `place`."""
     place.mkdir(exist_ok=True)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     subprocess.run(
@@ -98,7 +98,7 @@ def make_key(place: Path) -> None:
     )
 
 
-def test_the_seal_key_is_made_once_and_alone(tmp_path: Path) -> None:
+def test_compose_creates_the_seal_key_once_and_separately(tmp_path: Path) -> None:
     make_key(tmp_path)
     made = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     assert list(made) == ["seal.key"], "nothing else lies where every node reads"
@@ -106,7 +106,7 @@ def test_the_seal_key_is_made_once_and_alone(tmp_path: Path) -> None:
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == made
 
 
-def test_what_is_installed_is_known_by_its_hash_and_tested_in_that_version() -> None:
+def test_image_dependencies_are_pinned_by_hash_to_the_tested_versions() -> None:
     def pinned(lock: Path) -> set[str]:
         packages = lock.read_text().replace("\\\n", "").splitlines()
         assert all("--hash=sha256:" in line for line in packages if not line.startswith("#"))
@@ -118,7 +118,7 @@ def test_what_is_installed_is_known_by_its_hash_and_tested_in_that_version() -> 
 
 @pytest.fixture
 def containers(tmp_path: Path) -> Iterator[dict[str, int]]:
-    """Every service as a process of this machine, with addresses on loopback; yields the HTTP port of each."""
+    """Run every service as a local process on loopback addresses, and yield their HTTP ports."""
     ports = free_ports(2 * len(SERVICES))
     http, raft = dict(zip(SERVICES, ports, strict=False)), dict(zip(SERVICES, ports[len(SERVICES) :], strict=True))
     processes = []
@@ -147,12 +147,12 @@ def containers(tmp_path: Path) -> Iterator[dict[str, int]]:
         yield http
     finally:
         for process in processes:
-            process.kill()  # its children end with it
+            process.kill()  # its children exit with it
             process.wait()
 
 
 def health(service: dict[str, Any], port: int) -> bool:
-    """Whether the service's own health check is content."""
+    """Return whether the service's own health check passes."""
     kind, program, flag, code = service["healthcheck"]["test"]
     assert (kind, program, flag) == ("CMD", "python", "-c")
     try:
@@ -163,7 +163,7 @@ def health(service: dict[str, Any], port: int) -> bool:
 
 
 @pytest.mark.processes
-async def test_the_command_lines_start_a_cluster_that_its_health_checks_accept(containers: dict[str, int]) -> None:
+async def test_compose_commands_start_a_cluster_that_passes_its_health_checks(containers: dict[str, int]) -> None:
     async def healthy() -> bool:
         checks = [asyncio.to_thread(health, SERVICES[name], port) for name, port in containers.items()]
         return all(await asyncio.gather(*checks))

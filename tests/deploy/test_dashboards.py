@@ -1,4 +1,4 @@
-"""The exported dashboards ask for what a node measures, and show the right numbers."""
+"""The exported dashboards query metrics that nodes export, and show correct values."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def query_of(dashboard: Dashboard, title: str) -> str:
 
 
 def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, str, float | None]]) -> None:
-    """Have Prometheus's engine check what each query sums up to at its time; None: it finds nothing."""
+    """Use promtool to check the sum of each query's results at the given time. None means no result."""
     checks = [
         {
             "expr": f"round(sum({filled(query)}))",
@@ -55,7 +55,7 @@ def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, 
 
 @pytest.fixture
 async def scraped() -> list[Sample]:
-    """The metrics of a node with a full queue, which has refused a message."""
+    """Return the metrics of a node whose full queue has rejected a message."""
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/orders", {"messages_max": 1})
         await send(node, "orders", "x")
@@ -65,7 +65,7 @@ async def scraped() -> list[Sample]:
             return [each for family in text_string_to_metric_families(await answer.text()) for each in family.samples]
 
 
-def test_every_metric_and_label_that_is_named_exists(scraped: list[Sample]) -> None:
+def test_dashboards_use_only_existing_metrics_and_labels(scraped: list[Sample]) -> None:
     labels = defaultdict[str, set[str]](lambda: {"job", "instance"})
     for sample in scraped:
         labels[sample.name] |= sample.labels.keys()
@@ -81,7 +81,7 @@ def test_every_metric_and_label_that_is_named_exists(scraped: list[Sample]) -> N
             assert set(values.split("|")) <= {sample.labels.get(label) for sample in scraped}, query
 
 
-def test_every_query_finds_something_in_the_metrics_of_a_node(scraped: list[Sample], tmp_path: Path) -> None:
+def test_dashboard_queries_all_match_a_nodes_metrics(scraped: list[Sample], tmp_path: Path) -> None:
     series = {'up{job="trimaran",instance="a"}': "1x10"}
     for sample in scraped:
         labels = "".join(f',{name}="{value}"' for name, value in sample.labels.items())
@@ -90,8 +90,8 @@ def test_every_query_finds_something_in_the_metrics_of_a_node(scraped: list[Samp
     evaluate(tmp_path, series, [(f"group({query})", "10m", None if query == draining else 1) for _, query in QUERIES])
 
 
-def test_numbers_stay_right_while_two_nodes_report_the_same_queue(tmp_path: Path) -> None:
-    """Node a leads until minute 10, b from then on. Each second 10 messages come, and the backlog shrinks by one."""
+def test_dashboard_values_stay_correct_while_two_nodes_report_the_same_queue(tmp_path: Path) -> None:
+    """Node a leads until minute 10, then b. Each second 10 messages arrive and the backlog shrinks by one."""
     series = {}
     for node, sent, ready in (("a", "0+600x10", "1200-60x10 stale"), ("b", "_x10 6000+600x10", "_x10 600-60x10")):
         labels = f'job="trimaran",instance="{node}",queue="orders"'
@@ -106,18 +106,18 @@ def test_numbers_stay_right_while_two_nodes_report_the_same_queue(tmp_path: Path
     evaluate(tmp_path, series, expected)
 
 
-def test_a_cluster_that_is_down_does_not_look_well(tmp_path: Path) -> None:
+def test_dashboard_does_not_show_a_down_cluster_as_healthy(tmp_path: Path) -> None:
     series = {f'up{{job="trimaran",instance="{node}"}}': "0x5" for node in "abc"}
     shown = {"Nodes down": 3, "Problems": None, "Leader": None}
     evaluate(tmp_path, series, [(query_of(OVERVIEW, title), "5m", value) for title, value in shown.items()])
 
 
-def test_dashboard_alert_and_doctor_agree_on_what_is_old() -> None:
+def test_dashboard_alert_and_doctor_share_the_message_age_threshold() -> None:
     assert OLD_S * 1000 == BACKLOG_AGE_MS
     assert ALERTS["TrimaranQueueOld"]["expr"].endswith(f"> {OLD_S}")
 
 
-def test_exported_dashboards_can_be_provisioned(tmp_path: Path) -> None:
+def test_dashboard_export_can_be_provisioned(tmp_path: Path) -> None:
     assert run(["dashboards", "export", str(tmp_path / "new")]) == 0
     boards: list[dict[str, Any]] = [json.loads(path.read_text()) for path in (tmp_path / "new").glob("*.json")]
     assert len({board["uid"] for board in boards}) == 3
@@ -130,7 +130,9 @@ def test_exported_dashboards_can_be_provisioned(tmp_path: Path) -> None:
         assert not re.search(r'\b(trimaran_\w++|up\b)(?!{job="\$job")', query), "it would mix clusters"
 
 
-def test_an_export_replaces_what_differs_only_by_force(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dashboard_export_overwrites_changed_files_only_with_force(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     export, alerts = ["dashboards", "export", str(tmp_path)], tmp_path / "trimaran-alerts.yml"
     assert run(export) == run(export) == 0
     assert run([*export, "--job", "queues"]) == 1

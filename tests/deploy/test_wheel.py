@@ -29,24 +29,24 @@ def server(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return install(wheel, "server", tmp_path_factory.mktemp("server"))
 
 
-def test_a_client_brings_few_libraries_and_no_upper_bounds(client: Path) -> None:
+def test_client_install_has_few_dependencies_and_no_upper_bounds(client: Path) -> None:
     (package,) = distributions(name="trimaran", path=[str(packages(client))])
     requirements = [Requirement(text) for text in package.requires or () if "extra ==" not in text]
     assert [requirement.name for requirement in requirements] == ["aiohttp", "cyclopts", "msgspec"]
     assert {specifier.operator for requirement in requirements for specifier in requirement.specifier} == {">="}
 
 
-async def test_dashboards_and_alerts_come_with_the_client(client: Path, tmp_path: Path) -> None:
+async def test_client_install_includes_dashboards_and_alerts(client: Path, tmp_path: Path) -> None:
     assert (await call(client, "dashboards", "export", str(tmp_path)))[0] == 0
     assert sorted(path.suffix for path in tmp_path.iterdir()) == [".json", ".json", ".json", ".yml"]
 
 
-async def test_a_node_is_told_what_tracing_needs(server: Path, tmp_path: Path) -> None:
+async def test_tracing_error_names_the_missing_dependencies(server: Path, tmp_path: Path) -> None:
     code, said = await call(server, "serve", "--data", str(tmp_path), "--otlp-url", "http://127.0.0.1:4318")
     assert (code, "pip install '/path/to/trimaran[tracing]'" in said) == (2, True)
 
 
-async def test_a_client_uses_a_node_and_is_told_how_to_become_one(client: Path, server: Path, tmp_path: Path) -> None:
+async def test_client_install_uses_a_node_and_explains_the_server_extra(client: Path, server: Path, tmp_path: Path) -> None:
     for command in ("serve", "local", "bench", "certs", "recover"):
         code, said = await call(client, command)
         assert (code, said.count("\n")) == (2, 1)
@@ -59,7 +59,7 @@ async def test_a_client_uses_a_node_and_is_told_how_to_become_one(client: Path, 
         assert (code, "one sloop" in said) == (0, True)
 
 
-async def test_a_node_starts_in_a_folder_with_modules_of_the_same_names(server: Path, tmp_path: Path) -> None:
+async def test_node_starts_in_a_directory_with_conflicting_module_names(server: Path, tmp_path: Path) -> None:
     folder = tmp_path / "project"
     for name in ("api/__init__.py", "cluster.py", "storage.py", "trimaran.py"):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -71,7 +71,7 @@ async def test_a_node_starts_in_a_folder_with_modules_of_the_same_names(server: 
         assert await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
 
 
-def test_pytest_finds_the_fixtures_and_passes_their_page(server: Path, tmp_path: Path) -> None:
+def test_pytest_plugin_provides_the_fixtures_and_passes_their_docs_page(server: Path, tmp_path: Path) -> None:
     for library in (distribution("pytest"), *needed(distribution("pytest"))):
         link(library, server)
     (tmp_path / "test_page.py").write_text(programs("use/testing.md"))

@@ -11,7 +11,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from tests.processes.nodes import PATIENCE_S, Cluster, eventually
+from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
 
 pytestmark = pytest.mark.processes
 TRACE = "ab" * 16
@@ -63,11 +63,11 @@ async def test_spans_are_exported_and_a_failing_collector_does_not_affect_reques
             await eventually(is_logged, "the failure is logged")
             collector.status = None
             await serve()
-            await asyncio.wait_for(collector.hangs.wait(), PATIENCE_S)
+            await asyncio.wait_for(collector.hangs.wait(), WAIT_TIMEOUT_S)
             await serve()
             assert node.process is not None
             node.process.terminate()
-            assert await asyncio.to_thread(node.process.wait, PATIENCE_S) == 0
+            assert await asyncio.to_thread(node.process.wait, WAIT_TIMEOUT_S) == 0
     lines = [json.loads(line) for line in node.log.read_text().splitlines()]
     assert not [line for line in lines if line["level"] in ("error", "critical")]
     assert {line["node"] for line in lines} == {"n1"}

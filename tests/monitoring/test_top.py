@@ -14,7 +14,7 @@ import pytest
 
 from tests.api.fake_client import gateway, unknown
 from tests.api.validated_requests import ask, send
-from tests.processes.nodes import PATIENCE_S, eventually
+from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from trimaran.cli.main import run
 from trimaran.cli.top.readings import PAGE, PAUSE_FACTOR, WINDOW_S, Readings
 from trimaran.cli.top.screen import View, draw
@@ -145,7 +145,7 @@ async def test_top_in_a_terminal_handles_keys_survives_its_node_and_restores_the
             await node.stop()
             await shows(b"Out of date")
             os.write(ours, b"q")
-            assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
+            assert await asyncio.wait_for(process.wait(), WAIT_TIMEOUT_S) == 0
             assert termios.tcgetattr(its) == before
         finally:
             with suppress(ProcessLookupError):

@@ -1,4 +1,4 @@
-"""A cluster of real processes for tests: started, killed for real, and always ended."""
+"""A test cluster of real node processes, which can be killed with signals and are always cleaned up."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ import aiohttp
 from trimaran.api.access.sealing import SEAL_KEY, make
 
 POLL_S = 0.02
-PATIENCE_S = 30.0
-GONE_S = 5.0
-"""How long a killed process may take to go."""
+WAIT_TIMEOUT_S = 30.0
+EXIT_TIMEOUT_S = 5.0
+"""How long to wait for a killed process to exit."""
 LONG_TIMEOUTS = ("--election-min-ms", "3000", "--election-max-ms", "4000", "--request-timeout-ms", "25000")
 """Flags for a cluster that must keep its leader even when a busy machine stalls a node."""
 
 
 FIRST_PORT, PORTS = 15_000, 17_000
-"""Below those that the system gives to whoever dials: none of them is taken before a node listens on it."""
+"""The range of test ports. It is below the ephemeral range, so outgoing connections cannot take a port first."""
 _ports = itertools.count(os.getpid() * 41)
-"""Several test processes, each with nodes of its own, go their ways from different places."""
+"""Parallel test processes start at different offsets in the range, so that their nodes do not collide."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports nobody listens on, none of which this process was given before."""
+    """Return unused ports that were not returned to this process before."""
     found: list[int] = []
     while len(found) < count:
         port = FIRST_PORT + next(_ports) % PORTS
@@ -46,19 +46,19 @@ def free_ports(count: int) -> list[int]:
     return found
 
 
-async def eventually(condition: Callable[[], Awaitable[Any]], what: str, patience_s: float = PATIENCE_S) -> Any:
-    """Wait until `condition` gives something true, and return it."""
-    deadline_s = time.monotonic() + patience_s
+async def eventually(condition: Callable[[], Awaitable[Any]], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> Any:
+    """Poll `condition` until it returns a true value, and return that value."""
+    deadline_s = time.monotonic() + timeout_s
     while True:
         found = await condition()
         if found:
             return found
-        assert time.monotonic() < deadline_s, f"not within {patience_s} s: {what}"
+        assert time.monotonic() < deadline_s, f"not within {timeout_s} s: {what}"
         await asyncio.sleep(POLL_S)
 
 
 class Node:
-    """A node as a process group. `prefix` is what its command line begins with, `environment` is added to ours."""
+    """A node running as a process group. `prefix` is prepended to its command, and `environment` extends os.environ."""
 
     def __init__(
         self,
@@ -97,18 +97,18 @@ class Node:
         os.killpg(self.process.pid, number)
 
     def kill(self) -> None:
-        """Kill every process of the node, and wait until they are gone: their files and ports are then free."""
+        """Kill every process of the node and wait for them to exit, which releases their files and ports."""
         if self.process is None:
             return
-        deadline_s = time.monotonic() + GONE_S
-        while self._lives() and time.monotonic() < deadline_s:
+        deadline_s = time.monotonic() + EXIT_TIMEOUT_S
+        while self._is_running() and time.monotonic() < deadline_s:
             with suppress(ProcessLookupError):
                 self.signal(signal.SIGKILL)
             time.sleep(POLL_S)
         self.process.wait()
 
-    def _lives(self) -> bool:
-        """Whether any process of the node runs. One that only waits for init to take note of its end does not."""
+    def _is_running(self) -> bool:
+        """Return whether any process of the node is running. Zombies do not count."""
         assert self.process is not None
         for path in Path("/proc").glob("[0-9]*/stat"):
             try:
@@ -123,7 +123,7 @@ class Node:
         shutil.rmtree(self.directory)
 
     def children(self) -> list[int]:
-        """Pids of the node's processes other than the supervisor."""
+        """Return the PIDs of the node's processes other than the supervisor."""
         assert self.process is not None
         found = subprocess.run(
             ["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True, check=False
@@ -134,10 +134,10 @@ class Node:
 class Cluster:
     """`async with Cluster(directory) as cluster`: nodes on loopback that share a seal key."""
 
-    answer_s = 30.0
-    """How long a request may take before the client gives it up."""
-    start_s = PATIENCE_S
-    """How long a node may take until it is ready."""
+    request_timeout_s = 30.0
+    """The client's timeout for one request."""
+    start_timeout_s = WAIT_TIMEOUT_S
+    """How long to wait for a node to become ready."""
 
     def __init__(self, directory: Path, count: int = 3, extra: tuple[str, ...] = ()) -> None:
         addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
@@ -153,7 +153,7 @@ class Cluster:
         }
 
     def join(self, name: str) -> Node:
-        """Start a node that is configured with the others and itself; it is no member yet. Its address is `raft`."""
+        """Start a new node whose peers are the existing nodes and itself. It is not a member yet."""
         directory = next(iter(self.nodes.values())).log.parent
         http, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
         others = {other.name: other.raft for other in self.nodes.values()} | {name: raft}
@@ -163,7 +163,7 @@ class Cluster:
         return node
 
     async def __aenter__(self) -> Cluster:
-        timeout = aiohttp.ClientTimeout(total=self.answer_s, sock_connect=self.answer_s / 5)
+        timeout = aiohttp.ClientTimeout(total=self.request_timeout_s, sock_connect=self.request_timeout_s / 5)
         self.http = aiohttp.ClientSession(timeout=timeout)
         for node in self.nodes.values():
             node.start()
@@ -180,20 +180,22 @@ class Cluster:
             node.kill()
 
     async def call(self, name: str, method: str, path: str, document: Any = None, **headers: str) -> tuple[int, Any]:
-        """One request to a node: status and document. A broken connection is status 0."""
+        """Send one request to a node and return the status and JSON body. A connection failure has status 0."""
         headers = {key.replace("_", "-"): value for key, value in headers.items()}
         try:
-            async with self.http.request(method, self.nodes[name].url + path, json=document, headers=headers) as answer:
-                data = await answer.read()
-                return answer.status, json.loads(data) if data else None
+            async with self.http.request(
+                method, self.nodes[name].url + path, json=document, headers=headers
+            ) as response:
+                data = await response.read()
+                return response.status, json.loads(data) if data else None
         except (aiohttp.ClientError, ConnectionError, TimeoutError):
             return 0, None
 
     async def ok(self, name: str, method: str, path: str, document: Any = None, **headers: str) -> Any:
-        """A request that must succeed."""
-        status, answer = await self.call(name, method, path, document, **headers)
-        assert 200 <= status < 300, (status, answer)
-        return answer
+        """Send a request that must succeed, and return its JSON body."""
+        status, response = await self.call(name, method, path, document, **headers)
+        assert 200 <= status < 300, (status, response)
+        return response
 
     async def ready(self, *names: str) -> None:
         for name in names:
@@ -201,10 +203,10 @@ class Cluster:
             async def is_ready(name: str = name) -> bool:
                 return (await self.call(name, "GET", "/readyz"))[0] == 200
 
-            await eventually(is_ready, f"{name} is ready", self.start_s)
+            await eventually(is_ready, f"{name} is ready", self.start_timeout_s)
 
     async def leader(self, *seen_by: str) -> str:
-        """Who leads, as all the given nodes see it."""
+        """Wait until all the given nodes agree on a leader, and return its name."""
 
         async def agreed() -> str | None:
             leaders = set()
@@ -220,16 +222,18 @@ class Cluster:
         return {count: document[count] for count in ("ready", "leased", "delayed")}
 
     async def same_digest(self, *names: str) -> dict[str, Any]:
-        """The digest of the shard's state, once all the given nodes have it as of the same index: it must be one."""
+        """Wait until the given nodes have applied the same index, assert that their state digests match, and return
+        one.
+        """
 
-        async def level() -> list[dict[str, Any]] | None:
-            asked = [self.call(name, "GET", "/v1/cluster/digest") for name in names or tuple(self.nodes)]
-            answers = await asyncio.gather(*asked)
-            if any(status != 200 for status, _ in answers):
+        async def converged() -> list[dict[str, Any]] | None:
+            requests = [self.call(name, "GET", "/v1/cluster/digest") for name in names or tuple(self.nodes)]
+            responses = await asyncio.gather(*requests)
+            if any(status != 200 for status, _ in responses):
                 return None
-            found = [document["shards"][0] for _, document in answers]
+            found = [document["shards"][0] for _, document in responses]
             return found if len({digest["applied_index"] for digest in found}) == 1 else None
 
-        found = await eventually(level, "all nodes have applied the same")
+        found = await eventually(converged, "all nodes have applied the same")
         assert len({digest["digest"] for digest in found}) == 1, f"the states differ: {found}"
         return dict(found[0])

@@ -1,4 +1,4 @@
-"""Three real nodes, killed for real. After each story: nothing kept is lost, nothing acked comes back."""
+"""Three real nodes that are killed with signals. No confirmed message may be lost, and no acked one redelivered."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from tests.chaos.load import Habits, Load
-from tests.processes.nodes import PATIENCE_S, Cluster, eventually
+from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 
 pytestmark = pytest.mark.processes
@@ -29,7 +29,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 async def progress(load: Load, messages: int) -> None:
-    """Wait until so many more messages were received."""
+    """Wait until `messages` more messages have been received."""
     before = len(load.history.deliveries)
 
     async def received() -> bool:
@@ -38,7 +38,7 @@ async def progress(load: Load, messages: int) -> None:
     await eventually(received, f"{messages} more messages are received")
 
 
-async def test_any_node_takes_and_gives(cluster: Cluster) -> None:
+async def test_send_receive_and_ack_work_on_any_node(cluster: Cluster) -> None:
     sent = await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "wörld", "attributes": {"a": 1}})
     got = (await cluster.ok("n2", "POST", "/v1/queues/q/receive", {}))["messages"][0]
     assert (got["message_id"], got["body"], got["attributes"]) == (sent["messages"][0]["message_id"], "wörld", {"a": 1})
@@ -47,7 +47,7 @@ async def test_any_node_takes_and_gives(cluster: Cluster) -> None:
     assert await cluster.counts("n1", "q") == {"ready": 0, "leased": 0, "delayed": 0}
 
 
-async def test_the_leader_is_killed_under_load_and_no_request_of_the_others_fails(cluster: Cluster) -> None:
+async def test_failover_under_load_fails_no_request_on_other_nodes(cluster: Cluster) -> None:
     leader = await cluster.leader()
     load = Load(cluster, [name for name in cluster.nodes if name != leader])
     load.start()
@@ -61,7 +61,7 @@ async def test_the_leader_is_killed_under_load_and_no_request_of_the_others_fail
     assert not load.history.failures
 
 
-async def test_all_nodes_are_killed_at_once_and_come_back(cluster: Cluster) -> None:
+async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:
     load = Load(cluster, list(cluster.nodes), Habits(lease_ms=3000))
     load.start()
     await progress(load, 500)
@@ -75,7 +75,7 @@ async def test_all_nodes_are_killed_at_once_and_come_back(cluster: Cluster) -> N
     await load.finish()
 
 
-async def test_a_leader_stopped_past_its_leases_does_no_harm(cluster: Cluster) -> None:
+async def test_paused_leader_resumes_safely_after_its_leases_expire(cluster: Cluster) -> None:
     leader = await cluster.leader()
     others = [name for name in cluster.nodes if name != leader]
     load = Load(cluster, others, Habits(lease_ms=2000))
@@ -84,7 +84,7 @@ async def test_a_leader_stopped_past_its_leases_does_no_harm(cluster: Cluster) -
     cluster.nodes[leader].signal(signal.SIGSTOP)
     try:
         assert await cluster.leader(*others) != leader or await eventually(
-            lambda: _leads_not(cluster, others, leader), "another leader"
+            lambda: _is_not_leader(cluster, others, leader), "another leader"
         )
         await progress(load, 300)
         resumed_after_s = time.monotonic() + 2.5
@@ -101,11 +101,11 @@ async def test_a_leader_stopped_past_its_leases_does_no_harm(cluster: Cluster) -
     assert not load.history.failures
 
 
-async def _leads_not(cluster: Cluster, seen_by: list[str], name: str) -> bool:
+async def _is_not_leader(cluster: Cluster, seen_by: list[str], name: str) -> bool:
     return await cluster.leader(*seen_by) != name
 
 
-async def test_a_follower_is_wiped_and_brought_up_by_its_peers(cluster: Cluster) -> None:
+async def test_wiped_follower_is_restored_by_its_peers(cluster: Cluster) -> None:
     leader = await cluster.leader()
     wiped, other = (name for name in cluster.nodes if name != leader)
     for number in range(20):
@@ -130,7 +130,7 @@ async def test_a_follower_is_wiped_and_brought_up_by_its_peers(cluster: Cluster)
     assert await cluster.counts(other, "q") == {"ready": 1000, "leased": 0, "delayed": 0}
 
 
-async def test_a_retry_on_another_node_after_a_failover_takes_effect_once(cluster: Cluster) -> None:
+async def test_idempotent_retry_on_another_node_after_failover_takes_effect_once(cluster: Cluster) -> None:
     leader = await cluster.leader()
     first, second = (name for name in cluster.nodes if name != leader)
     document = {"messages": [{"body": "a"}, {"body": "b"}]}
@@ -147,7 +147,7 @@ async def test_a_retry_on_another_node_after_a_failover_takes_effect_once(cluste
     assert (status, problem["type"]) == (422, "urn:trimaran:idempotency-mismatch")
 
 
-async def test_who_asks_with_a_filter_gets_all_that_matches_once_and_in_order_through_a_leaders_death(
+async def test_receive_filter_delivers_all_matches_once_and_in_order_across_failover(
     cluster: Cluster,
 ) -> None:
     wanted = {"filter": {"colour": ["red"]}, "max": 7}
@@ -173,7 +173,7 @@ async def test_who_asks_with_a_filter_gets_all_that_matches_once_and_in_order_th
     assert (await cluster.ok(left[0], "POST", "/v1/queues/q/receive", wanted)) == {"messages": []}
 
 
-async def test_without_a_majority_it_says_so_and_keeps_nothing(cluster: Cluster) -> None:
+async def test_quorum_loss_is_reported_and_writes_are_rejected(cluster: Cluster) -> None:
     async def n1_has_it() -> bool:
         return (await cluster.call("n1", "GET", "/v1/queues/q?consistency=local"))[0] == 200
 
@@ -188,14 +188,14 @@ async def test_without_a_majority_it_says_so_and_keeps_nothing(cluster: Cluster)
     assert await n1_has_it(), "what it has it shows, if that will do"
     status, unready = await cluster.call("n1", "GET", "/readyz")
     assert (status, unready["outcome"]) == (503, "not_done")
-    await n1_says_what_is_wrong(cluster)
+    await check_diagnostics_without_quorum(cluster)
     cluster.nodes["n2"].start()
     await cluster.ready("n1")
     assert (await cluster.counts("n1", "q"))["ready"] in ((0,) if problem["outcome"] == "not_done" else (0, 1))
 
 
-async def n1_says_what_is_wrong(cluster: Cluster) -> None:
-    """Alone, it is looked at by people most."""
+async def check_diagnostics_without_quorum(cluster: Cluster) -> None:
+    """Check the diagnostic endpoints and the console, which operators need most when a node has no quorum."""
     problems = (await cluster.ok("n1", "GET", "/v1/problems"))["problems"]
     assert (problems[0]["code"], problems[0]["severity"]) == ("no-majority", "critical")
     changes = await cluster.ok("n1", "GET", "/v1/audit")
@@ -205,7 +205,7 @@ async def n1_says_what_is_wrong(cluster: Cluster) -> None:
             assert (page.status, "The cluster has no leader" in await page.text()) == (200, True)
 
 
-async def test_children_die_with_their_supervisor(cluster: Cluster) -> None:
+async def test_child_processes_exit_with_their_supervisor(cluster: Cluster) -> None:
     node = cluster.nodes["n1"]
     children = node.children()
     assert len(children) == 2
@@ -219,8 +219,8 @@ async def test_children_die_with_their_supervisor(cluster: Cluster) -> None:
     await eventually(gone, "the children are gone")
 
 
-async def test_other_users_of_the_machine_get_in_by_no_side_door(cluster: Cluster) -> None:
-    """Neither by the raft port nor by a socket: who has no access key has a seal key, or is nobody."""
+async def test_raft_port_and_gateway_socket_reject_other_local_users(cluster: Cluster) -> None:
+    """Without the seal key, neither the Raft port nor the gateway socket offers a way around access keys."""
     host, port = cluster.nodes["n1"].raft.split(":")
     encrypted = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     encrypted.check_hostname, encrypted.verify_mode = False, ssl.CERT_NONE
@@ -229,7 +229,7 @@ async def test_other_users_of_the_machine_get_in_by_no_side_door(cluster: Cluste
         writer.write(frame(HELLO, msgspec.json.encode(Hello(VERSION, "", 0, "gateway", "n2"))))
         told = b""
         with suppress(ConnectionError, ssl.SSLError):
-            told = await asyncio.wait_for(reader.read(), PATIENCE_S)
+            told = await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_S)
         assert len(told) <= 7, "an alert of TLS, and nothing of the cluster"
         writer.transport.abort()
     for node in cluster.nodes.values():
@@ -237,7 +237,7 @@ async def test_other_users_of_the_machine_get_in_by_no_side_door(cluster: Cluste
         assert (place.stat().st_mode & 0o777, (place / "gateway.sock").stat().st_mode & 0o777) == (0o700, 0o600)
 
 
-async def test_a_node_whose_shard_dies_ends(cluster: Cluster) -> None:
+async def test_node_exits_when_its_shard_process_dies(cluster: Cluster) -> None:
     node = cluster.nodes["n1"]
     os.kill(node.children()[0], signal.SIGKILL)
     assert node.process is not None
@@ -252,7 +252,7 @@ async def test_a_node_whose_shard_dies_ends(cluster: Cluster) -> None:
         ({"--http": "HTTP-OF-n2"}, "cannot listen"),
     ],
 )
-async def test_a_node_refuses_to_start_with_what_is_not_its_own(
+async def test_startup_fails_with_another_nodes_data_peers_or_port(
     cluster: Cluster, changed: dict[str, str], words: str
 ) -> None:
     cluster.nodes["n1"].kill()
@@ -273,7 +273,7 @@ async def test_a_node_refuses_to_start_with_what_is_not_its_own(
     assert words in errors.decode()
 
 
-async def test_each_node_tells_what_it_measures(cluster: Cluster) -> None:
+async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
     for _ in range(5):
         await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
     leader = await cluster.leader()
@@ -284,7 +284,7 @@ async def test_each_node_tells_what_it_measures(cluster: Cluster) -> None:
             lines = (await answer.text()).splitlines()
         return {line.rpartition(" ")[0]: float(line.rpartition(" ")[2]) for line in lines if not line.startswith("#")}
 
-    async def is_level() -> bool:
+    async def is_caught_up() -> bool:
         found = await told(leader)
         return all(
             found.get(f'trimaran_peer_behind_entries{{peer="{name}"}}') == 0 for name in cluster.nodes if name != leader
@@ -295,7 +295,7 @@ async def test_each_node_tells_what_it_measures(cluster: Cluster) -> None:
         found = [await told(name) for name in cluster.nodes]
         return all(each[f'{lags}{process}"}}'] > 0 for each in found for process in ("shard-0", "gateway-0"))
 
-    await eventually(is_level, "the leader says that the others have everything")
+    await eventually(is_caught_up, "the leader says that the others have everything")
     await eventually(is_probed, "every process has measured its loop")
     for name in cluster.nodes:
         found = await told(name)

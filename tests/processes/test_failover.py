@@ -1,6 +1,6 @@
-"""Leaders killed and nodes stopped under every kind of request: at the gateways of the others not one may fail.
+"""Leaders are killed and nodes stopped under every kind of request. No request to another node may fail.
 
-How long it takes is for `trimaran bench failover` to say, whose machinery this is; here nothing is timed.
+These tests use the code of `trimaran bench failover`, but do not measure time.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ Run = Callable[[list[str | None], bool], Awaitable[Findings]]
 
 @pytest.fixture
 async def run(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Run]:
-    """Go through rounds with these victims, planned or not."""
+    """Run one failover round for each given victim, as a planned stop or a kill."""
     # With the default of 0.6 s, a node that a busy machine stalls would count as a second failure.
     monkeypatch.setenv("TRIMARAN_ELECTION_MIN_MS", "2000")
     monkeypatch.setenv("TRIMARAN_ELECTION_MAX_MS", "3000")
-    monkeypatch.setattr(failover, "SETTLE_S", 2.1)  # a node that has just come back votes after that timeout
+    monkeypatch.setattr(failover, "SETTLE_S", 2.1)  # a restarted node votes only after that timeout
     monkeypatch.setattr(failover, "HOLD_S", 0.1)
-    # In memory: with one node gone, a disk that keeps another waiting for most of a second is a lost majority.
+    # Keep the data in memory: with one node down, a disk stall of nearly a second on another loses the quorum.
     with quick_directory() as directory:
         nodes = local_cluster(3, Path(directory), first_port(3))
         try:
@@ -58,13 +58,13 @@ def check(found: Findings) -> None:
     assert found.sent > 100
 
 
-async def test_leaders_are_killed_under_load_and_no_request_fails(run: Run) -> None:
+async def test_failover_after_leader_kill_fails_no_request(run: Run) -> None:
     found = await run([None, None], False)
     check(found)
     assert all("the winner is elected" in each.timeline for each in found.rounds), "it was the leader who died"
 
 
-async def test_each_node_is_stopped_in_turn_under_load_and_no_request_fails(run: Run) -> None:
+async def test_rolling_restart_under_load_fails_no_request(run: Run) -> None:
     found = await run(["n1", "n2", "n3"], True)
     check(found)
     for each in found.rounds:
@@ -74,7 +74,7 @@ async def test_each_node_is_stopped_in_turn_under_load_and_no_request_fails(run:
     assert any("the winner is elected" in each.timeline for each in found.rounds), "one of them has led"
 
 
-async def test_a_single_node_that_is_stopped_answers_what_is_under_way(tmp_path: Path) -> None:
+async def test_shutdown_of_single_node_completes_requests_in_flight(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes["n1"]
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})

@@ -1,4 +1,4 @@
-"""What a leader does for many queues at once, or by itself, while it is killed: topics, schedules and redrives."""
+"""Topics, schedules and redrives while the leader is killed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TOPIC = {
     "orders": {"pattern": "orders.#"},
     "few": {"pattern": "few"},
 }
-"""The topic's queues, and what each of them wants."""
+"""The queues subscribed to the topic, with their filters."""
 KINDS: list[tuple[dict[str, Any], set[str]]] = [
     ({"routing_key": "orders.new"}, {"all", "orders"}),
     ({"attributes": {"colour": "red"}}, {"all", "red"}),
@@ -31,9 +31,9 @@ KINDS: list[tuple[dict[str, Any], set[str]]] = [
     ({"routing_key": "few"}, {"all", "few"}),
     ({}, {"all"}),
 ]
-"""Messages, and where each goes."""
+"""The kinds of message, with the queues that each must reach."""
 FEW = 5
-"""What the queue `few` holds. A publish that it refuses must reach nobody."""
+"""The capacity of the queue `few`. A publish that it rejects must reach no queue."""
 DEAD = 240
 SCHEDULES = [f"s{number}" for number in range(8)]
 
@@ -58,7 +58,7 @@ async def everything(cluster: Cluster, node: str, queue: str) -> list[dict[str, 
 
 
 class Publishing:
-    """Publishers of batches at every node, until `stop`. What each was answered stands in `answers`."""
+    """Publishes batches through every node until `stop` is called, and records the responses in `answers`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._is_over = cluster, False
@@ -75,11 +75,11 @@ class Publishing:
             batch = [{"body": f"{who}-{number}:{kind}", **KINDS[kind][0]} for kind in kinds]
             status, _ = await self._cluster.call(node, "POST", "/v1/topics/t/messages", {"messages": batch})
             self.answers["&".join(message["body"] for message in batch)] = status
-            if self._is_over or not status:  # whoever asked the leader does not know
+            if self._is_over or not status:  # the outcome of a request to the killed leader is unknown
                 return
 
     def check(self, found: dict[str, Counter[str]]) -> None:
-        """Each publish is in all its queues or in none. `found`: how often each body is in each queue."""
+        """Check that each publish reached all its queues or none. `found` counts each body in each queue."""
         for publish, status in self.answers.items():
             bodies = publish.split("&")
             wanted = {(queue, body) for body in bodies for queue in KINDS[int(body.rpartition(":")[2])][1]}
@@ -89,7 +89,7 @@ class Publishing:
 
 
 async def prepare(cluster: Cluster, node: str) -> None:
-    """A topic of four queues; a dead-letter queue with `DEAD` messages of `work`; schedules for a queue and a topic."""
+    """Create a topic with four queues, `DEAD` dead letters from `work`, and schedules for a queue and a topic."""
     await cluster.ok(node, "PUT", "/v1/topics/t", {})
     for queue, wish in TOPIC.items():
         await cluster.ok(node, "PUT", f"/v1/queues/{queue}", {"messages_max": FEW} if queue == "few" else {})
@@ -112,7 +112,7 @@ async def prepare(cluster: Cluster, node: str) -> None:
 
 
 def check_times(messages: list[dict[str, Any]], names: list[str], least: int) -> None:
-    """Each schedule has sent once for every second from the first to the last, at `least` so many."""
+    """Check that each schedule fired once per second from its first run to its last, and at least `least` times."""
     times: dict[str, list[float]] = defaultdict(list)
     for message in messages:
         times[message["schedule"]].append(datetime.fromisoformat(message["occurrence"]).timestamp())
@@ -122,7 +122,7 @@ def check_times(messages: list[dict[str, Any]], names: list[str], least: int) ->
         assert seconds == [seconds[0] + number for number in range(len(seconds))], name
 
 
-async def test_publishes_schedules_and_a_redrive_are_exact_though_the_leader_is_killed(cluster: Cluster) -> None:
+async def test_publishes_schedules_and_redrive_take_effect_once_across_failover(cluster: Cluster) -> None:
     leader = await cluster.leader()
     other, one_more = (name for name in cluster.nodes if name != leader)
     await prepare(cluster, other)
@@ -140,7 +140,7 @@ async def test_publishes_schedules_and_a_redrive_are_exact_though_the_leader_is_
     task = f"{tasks}/{(await cluster.ok(other, 'POST', tasks, {'rate': rate}))['task']}"
 
     async def half_way() -> bool:
-        """The redrive is under way; and the next second, when schedules are due, finds no leader."""
+        """Return whether the redrive is running and a kill now leaves no leader when the schedules are next due."""
         told = await cluster.ok(other, "GET", task)
         assert told["state"] == "running", told
         return told["moved"] > 0 and time.time() % 1 > 0.85

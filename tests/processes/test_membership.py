@@ -1,4 +1,4 @@
-"""Real nodes that come and go while others work."""
+"""Membership changes on real nodes while the cluster serves requests."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ async def trimaran(cluster: Cluster, at: str, *tokens: str) -> int:
     return await asyncio.to_thread(run, [*tokens, "--url", cluster.nodes[at].url])
 
 
-async def shows(cluster: Cluster, at: str, *voters: str) -> None:
-    """Wait until a node names these members, all of them voters."""
+async def wait_for_voters(cluster: Cluster, at: str, *voters: str) -> None:
+    """Wait until a node reports exactly these members, all as voters."""
 
     async def names_them() -> bool:
         status, document = await cluster.call(at, "GET", "/v1/cluster")
@@ -33,8 +33,8 @@ async def shows(cluster: Cluster, at: str, *voters: str) -> None:
     await eventually(names_them, f"{at} says that {', '.join(voters)} are the members, and vote")
 
 
-async def is_told(cluster: Cluster, name: str, words: str) -> None:
-    """Wait until the node's log has these words."""
+async def wait_for_log(cluster: Cluster, name: str, words: str) -> None:
+    """Wait until the node's log contains `words`."""
     log = cluster.nodes[name].log
 
     async def told() -> bool:
@@ -43,8 +43,8 @@ async def is_told(cluster: Cluster, name: str, words: str) -> None:
     await eventually(told, f"{name} is told: {words}")
 
 
-async def is_out(cluster: Cluster, name: str) -> None:
-    """The node knows that it was removed, says so, and serves nobody."""
+async def check_removed(cluster: Cluster, name: str) -> None:
+    """Check that the node reports its removal and rejects requests."""
 
     async def says_so() -> bool:
         status, document = await cluster.call(name, "GET", "/readyz?verbose=1")
@@ -56,7 +56,7 @@ async def is_out(cluster: Cluster, name: str) -> None:
     assert f"{name} was removed" in problem["detail"]
 
 
-async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> None:
+async def test_membership_grows_to_five_and_shrinks_to_three_under_load(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         load = Load(cluster, ["n1", "n2", "n3"])
@@ -67,24 +67,24 @@ async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> N
             assert await trimaran(cluster, "n1", "cluster", "add", name, node.raft) == 0
             load.names.append(name)
         await progress(load, 300)
-        await shows(cluster, "n5", "n1", "n2", "n3", "n4", "n5")
+        await wait_for_voters(cluster, "n5", "n1", "n2", "n3", "n4", "n5")
 
         leader = await cluster.leader()
         other = next(name for name in ("n1", "n2", "n3") if name != leader)
         for gone in (leader, other):
             load.names.remove(gone)
             assert await trimaran(cluster, "n5", "cluster", "remove", gone) == 0
-            await is_out(cluster, gone)
+            await check_removed(cluster, gone)
         stayed = list(load.names)
         await progress(load, 300)
         term = (await cluster.ok("n5", "GET", "/v1/cluster"))["shards"][0]["term"]
         for name in stayed:
-            await shows(cluster, name, *stayed)
+            await wait_for_voters(cluster, name, *stayed)
 
-        # Those who stayed need the new nodes now, and reach them wherever they are asked.
+        # The remaining nodes now need the new ones for a quorum, whichever node receives the request.
         cluster.nodes[gone].kill()
         cluster.nodes[gone].start()
-        await is_out(cluster, gone)
+        await check_removed(cluster, gone)
         old = next(name for name in stayed if name not in ("n4", "n5"))
         cluster.nodes[old].kill()
         await progress(load, 200)
@@ -95,19 +95,19 @@ async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> N
         assert (await cluster.ok("n5", "GET", "/v1/cluster"))["shards"][0]["term"] <= term + 1, "nobody disturbed them"
 
 
-async def test_a_node_takes_the_place_of_another_and_strangers_are_told_why_they_are_not_let_in(tmp_path: Path) -> None:
+async def test_node_replacement_works_and_non_members_log_why_they_are_rejected(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "kept"})
         two = cluster.join("n2")
 
-        await is_told(
+        await wait_for_log(
             cluster, "n2", f"n2 is not a member of this cluster (n1): add it with trimaran cluster add n2 {two.raft}"
         )
         assert await trimaran(cluster, "n1", "cluster", "replace", "n1", "n2", two.raft) == 0
-        await is_out(cluster, "n1")
+        await check_removed(cluster, "n1")
         await cluster.ready("n2")
-        await shows(cluster, "n2", "n2")
+        await wait_for_voters(cluster, "n2", "n2")
         assert (await cluster.ok("n2", "POST", "/v1/queues/q/receive", {}))["messages"][0]["body"] == "kept"
         assert await trimaran(cluster, "n2", "cluster", "replace", "n1", "n2", two.raft) == 0, "again, it is so already"
 
@@ -124,30 +124,30 @@ async def test_a_node_takes_the_place_of_another_and_strangers_are_told_why_they
         assert await refused("PUT", "n3", "nowhere") == (400, "invalid-request")
         assert await refused("PUT", "-", "127.0.0.1:9") == (400, "invalid-request")
 
-        # The name of the one that went, on an empty disk.
+        # Reuse the name of the removed node, with an empty disk.
         one = cluster.nodes["n1"]
         one.kill()
         one.wipe()
         one.log.unlink()
         one.argv += ["--peers", f"n1={one.raft},n2={two.raft}"]
         one.start()
-        await is_told(cluster, "n1", "its name cannot be reused")
-        await is_out(cluster, "n1")
+        await wait_for_log(cluster, "n1", "its name cannot be reused")
+        await check_removed(cluster, "n1")
 
-        # A node that comes back empty at another place than it is expected.
+        # A node that restarts with an empty disk at an unexpected address.
         three = cluster.join("n3")
         await cluster.ok("n2", "PUT", "/v1/cluster/members/n3", {"address": "127.0.0.1:9"})
-        await is_told(
+        await wait_for_log(
             cluster, "n3", f"n3 is expected at 127.0.0.1:9, but an empty node with that name is at {three.raft}"
         )
         assert await trimaran(cluster, "n2", "cluster", "move", "n3", three.raft) == 0
-        await shows(cluster, "n3", "n2", "n3")
+        await wait_for_voters(cluster, "n3", "n2", "n3")
 
 
-async def test_a_lone_survivor_is_recovered_and_the_lost_ones_stay_out(
+async def test_recovery_from_single_survivor_keeps_lost_nodes_out(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """One node is away and stale, another has lost its disk: the third has everything, and can never lead again."""
+    """One node is down and stale, and another lost its disk. The third has all data but cannot win an election."""
     async with Cluster(tmp_path) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         leader = await cluster.leader()
@@ -190,15 +190,15 @@ async def test_a_lone_survivor_is_recovered_and_the_lost_ones_stay_out(
         survivor.log.unlink()
         survivor.start()
         await cluster.ready(leader)
-        await shows(cluster, leader, leader)
+        await wait_for_voters(cluster, leader, leader)
         assert (await cluster.counts(leader, "q"))["ready"] == 100
         cluster.nodes[stale].start()
-        await is_told(cluster, stale, "recovered by force, it cannot come back")
-        await is_told(cluster, wiped, "its name cannot be reused")
-        await is_out(cluster, wiped)
+        await wait_for_log(cluster, stale, "recovered by force, it cannot come back")
+        await wait_for_log(cluster, wiped, "its name cannot be reused")
+        await check_removed(cluster, wiped)
         cluster.nodes[stale].kill()
         cluster.nodes[wiped].kill()
         node = cluster.join("n4")
         assert await trimaran(cluster, leader, "cluster", "add", "n4", node.raft) == 0
-        await shows(cluster, "n4", leader, "n4")
+        await wait_for_voters(cluster, "n4", leader, "n4")
         assert (await cluster.counts("n4", "q"))["ready"] == 100

@@ -1,4 +1,4 @@
-"""Three real nodes, each of which reaches the others by links that carry 6 MB/s: 100 Mbit/s for two followers."""
+"""Three real nodes connected by links limited to 6 MB/s, which is 100 Mbit/s shared by two followers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MIB = 1 << 20
 
 @asynccontextmanager
 async def narrow_cluster(directory: Path, extra: tuple[str, ...] = ()) -> AsyncIterator[Cluster]:
-    """Three nodes that have moved behind narrow links, and were started again to reach each other there."""
+    """Yield three nodes that were moved to addresses behind slow links and restarted there."""
     links: list[SlowLink] = []
     async with Cluster(directory, extra=extra) as cluster:
         try:
@@ -34,8 +34,9 @@ async def narrow_cluster(directory: Path, extra: tuple[str, ...] = ()) -> AsyncI
                 address = f"{host}:{await links[-1].start(host)}"
                 await cluster.ok("n1", "PATCH", f"/v1/cluster/members/{name}", {"address": address})
                 moved[name] = address
-            # Who finds a node not started yet tries every other address that it knows of, so it must know none.
-            await cluster.ok("n1", "PUT", "/v1/queues/q", {})  # its frame says that the last move is committed
+            # If a peer is not up yet, a node tries all its other known addresses, so it must not have any.
+            # replicating this also propagates the commit of the last move
+            await cluster.ok("n1", "PUT", "/v1/queues/q", {})
             await cluster.same_digest()
             for node in cluster.nodes.values():
                 node.kill()

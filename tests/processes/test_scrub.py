@@ -1,4 +1,4 @@
-"""Real nodes whose disks rot: found, got from the others, and nothing lost."""
+"""Disk corruption on real nodes is detected and repaired from peers, without data loss."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ def data_file(cluster: Cluster, name: str) -> Path:
 
 
 def flip(cluster: Cluster, name: str, what: bytes) -> None:
-    """Flip a bit of `what` wherever it lies in a node's log."""
+    """Flip a bit in every occurrence of `what` in a node's log."""
     folder, count = cluster.nodes[name].directory / "shard-0" / "store" / "log", 0
     for path in (*folder.glob("*.log"), *folder.glob("*.taken")):
-        with suppress(FileNotFoundError), path.open("r+b") as file:  # one without messages may go meanwhile
+        with suppress(FileNotFoundError), path.open("r+b") as file:  # a file without messages may be deleted meanwhile
             for found in re.finditer(re.escape(what), file.read()):
                 file.seek(found.start())
                 count += file.write(bytes((what[0] ^ 1,)))
     assert count
 
 
-def spoil(directory: Path) -> None:
-    """Give a record another value, with the checksum that belongs to it."""
+def corrupt_record(directory: Path) -> None:
+    """Change a record's value and update its checksum to match."""
     tables = open_tables(directory, 64 * MIB, shared=True)
     with tables.env.begin(write=True, buffers=True) as txn:
         cursor = txn.cursor(db=tables.state)
@@ -50,7 +50,7 @@ def spoil(directory: Path) -> None:
 
 
 async def scrub_command(url: str) -> tuple[int | None, str]:
-    """Run `trimaran scrub`: its exit code and what it said."""
+    """Run `trimaran scrub` and return its exit code and output."""
     argv = [sys.executable, "-m", "trimaran.cli.main", "scrub", "--url", url]
     process = await asyncio.create_subprocess_exec(
         *argv, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
@@ -68,7 +68,7 @@ async def stop(cluster: Cluster, name: str) -> None:
 
 
 async def scrubs(cluster: Cluster, by: str) -> dict[str, dict[str, Any]]:
-    """What every node has reported of its scrub."""
+    """Return the scrub status that each node has reported."""
     nodes = (await cluster.ok(by, "GET", "/v1/cluster"))["nodes"]
     return {node["name"]: node["scrub"] or {} for node in nodes}
 
@@ -82,7 +82,7 @@ async def repaired(cluster: Cluster, by: str, name: str, before: int = 0) -> Non
     await cluster.ready(name)
 
 
-async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_path: Path) -> None:
+async def test_scrub_finds_and_repairs_disk_corruption_without_loss(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3, ("--scrub-interval-ms", "0")) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         for batch in range(SENT // 100):
@@ -93,7 +93,7 @@ async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_pat
 
         # A record that differs and has the right checksum: only the comparison of digests can find it.
         await stop(cluster, silent)
-        spoil(data_file(cluster, silent).parent)
+        corrupt_record(data_file(cluster, silent).parent)
         cluster.nodes[silent].start()
         await cluster.ready(silent)
         await cluster.ok(leader, "POST", "/v1/cluster/scrub")
@@ -109,10 +109,10 @@ async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_pat
 
         assert not list(tmp_path.rglob("damaged")), "nothing had to be set aside"
 
-        # The leader's state is cut short while it is down: it cannot even be opened.
+        # Truncate the leader's state file while the leader is down, so that it cannot be opened.
         cluster.nodes[leader].kill()
         file = data_file(cluster, leader)
-        os.truncate(file, 3 * 4096)  # more than pages at its end that are free
+        os.truncate(file, 3 * 4096)  # cuts off more than the free pages at the end
         cluster.nodes[leader].start()
         await repaired(cluster, silent, leader)
         assert "is truncated" in cluster.nodes[leader].log.read_text()
@@ -123,7 +123,7 @@ async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_pat
             cluster.nodes, (1, 1)
         )
 
-        # All three are damaged at once, each in another entry: nobody can be spared.
+        # Damage a different entry on each of the three nodes, so that none of them can be reset.
         for number, name in zip((50, 250, 350), cluster.nodes, strict=True):
             flip(cluster, name, b"message %d." % number)
         await scrub_command(cluster.nodes[leader].url)

@@ -28,7 +28,7 @@ def sqs(url: str) -> Any:
     )
 
 
-async def test_the_leader_is_killed_under_boto3_and_every_message_comes_once(tmp_path: Path) -> None:
+async def test_sqs_delivers_every_message_once_to_boto3_across_failover(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         follower, other = (name for name in cluster.nodes if name != leader)

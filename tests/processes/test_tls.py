@@ -1,4 +1,4 @@
-"""Nodes that know one another by certificates: serving, failing over, changing certificates, and under attack."""
+"""Mutual TLS between nodes: failover, certificate rotation, and hostile connections."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MIB = 1024 * 1024
 
 
 class TlsCluster(Cluster):
-    """Three nodes with certificates of `authority`."""
+    """Three nodes with certificates issued by `authority`."""
 
     def __init__(self, directory: Path, extra: tuple[str, ...] = ()) -> None:
         super().__init__(directory, extra=extra)
@@ -36,7 +36,7 @@ class TlsCluster(Cluster):
             self.certify(node)
 
     def certify(self, node: Node) -> None:
-        """Make a certificate for the node, and tell it."""
+        """Issue a certificate for the node and add it to the node's flags."""
         files = self.authority.files(node.name)
         node.argv += ["--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key]
 
@@ -70,7 +70,7 @@ async def progress(load: Load, messages: int) -> None:
     await eventually(received, f"{messages} more messages are received")
 
 
-async def test_the_leader_is_killed_and_no_request_of_the_others_fails(cluster: TlsCluster) -> None:
+async def test_tls_failover_fails_no_request_on_other_nodes(cluster: TlsCluster) -> None:
     leader = await cluster.leader()
     load = Load(cluster, [name for name in cluster.nodes if name != leader])
     load.start()
@@ -84,7 +84,7 @@ async def test_the_leader_is_killed_and_no_request_of_the_others_fails(cluster: 
     assert not load.history.failures
 
 
-async def test_a_node_is_added_and_needs_a_certificate(cluster: TlsCluster) -> None:
+async def test_tls_new_member_needs_a_certificate(cluster: TlsCluster) -> None:
     node = cluster.join("n4")
     await cluster.told("n4", "cannot reach replica")
     await cluster.told(await cluster.leader("n1", "n2", "n3"), "connections refused")
@@ -96,9 +96,7 @@ async def test_a_node_is_added_and_needs_a_certificate(cluster: TlsCluster) -> N
     assert await cluster.ok("n4", "POST", "/v1/queues/q/messages", {"body": "x"})
 
 
-async def test_certificates_and_their_authority_are_replaced_while_the_cluster_serves(
-    cluster: TlsCluster, tmp_path: Path
-) -> None:
+async def test_tls_certificates_and_ca_rotate_without_downtime(cluster: TlsCluster, tmp_path: Path) -> None:
     old, new = cluster.authority, Authority(tmp_path / "new")
     load = Load(cluster, list(cluster.nodes), Habits(producers=2, consumers=2))
     load.start()
@@ -119,7 +117,7 @@ async def test_certificates_and_their_authority_are_replaced_while_the_cluster_s
         await cluster.told(name, "certificates reloaded", 3)
     assert not any(line["event"] == "replica disconnected" for name in places for line in cluster.log(name))
 
-    for name in places:  # one after the other: everybody meets everybody with the new ones, and believes no old one
+    for name in places:  # one node at a time, so that all connections use the new certificates and reject the old
         cluster.nodes[name].kill()
         cluster.nodes[name].start()
         await cluster.ready(name)
@@ -133,7 +131,7 @@ async def test_certificates_and_their_authority_are_replaced_while_the_cluster_s
     assert await attack(cluster.port("n1"), hello(cluster, "n2"), stranger) == b""
 
 
-async def test_broken_new_certificates_are_told_of_and_harm_nobody(cluster: TlsCluster, tmp_path: Path) -> None:
+async def test_tls_invalid_new_certificates_are_reported_and_not_used(cluster: TlsCluster, tmp_path: Path) -> None:
     (tmp_path / "certs" / "n1" / "node.crt").write_text("nonsense")
     await cluster.told("n1", "new certificates cannot be used, the old ones stay in use")
     cluster.nodes["n2"].kill()
@@ -148,13 +146,13 @@ def hello(cluster: TlsCluster, name: str) -> bytes:
     return frame(HELLO, msgspec.json.encode(Hello(VERSION, str(identity), 0, "replica", name, True)))
 
 
-async def attack(port: int, said: bytes, context: ssl.SSLContext | None = None) -> bytes:
-    """Say it, and return what came until the connection was closed."""
+async def attack(port: int, payload: bytes, context: ssl.SSLContext | None = None) -> bytes:
+    """Send the bytes, and return everything received before the connection closed."""
     writer = None
     try:
         async with asyncio.timeout(10 * HELLO_TIMEOUT_S):
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
-            writer.write(said)
+            writer.write(payload)
             return await reader.read()
     except (ConnectionError, ssl.SSLError):
         return b""
@@ -164,7 +162,7 @@ async def attack(port: int, said: bytes, context: ssl.SSLContext | None = None) 
 
 
 def attacks(cluster: TlsCluster, other: Authority) -> dict[str, tuple[bytes, ssl.SSLContext | None]]:
-    """By name: what is said, and with which certificates."""
+    """Return the bytes to send and the TLS context to use for each attack, by name."""
 
     def context(authority: Authority | None, name: str = "n2", days_ago: int = 0) -> ssl.SSLContext:
         made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -175,7 +173,7 @@ def attacks(cluster: TlsCluster, other: Authority) -> dict[str, tuple[bytes, ssl
             made.load_cert_chain(files.cert, files.key)
         return made
 
-    # Certificates for attackers are made in a copy: those of the nodes are in use.
+    # Issue the attackers' certificates in a copy of the directory, because the nodes' files are in use.
     own, member = Authority.__new__(Authority), hello(cluster, "n2")
     own.directory = cluster.authority.directory.parent / "copy"
     own.directory.mkdir()
@@ -206,7 +204,7 @@ async def attack_wave(cluster: TlsCluster, leader: str, kinds: dict[str, tuple[b
     names = [kind for kind in kinds for _ in range(10)]
     answers = await asyncio.gather(*(attack(cluster.port(leader), *kinds[kind]) for kind in names))
     for kind, answer in zip(names, answers, strict=True):
-        # Only a member may be told why, if its frame was whole; and nobody is ever answered with a hello.
+        # Only a member that sent a complete frame may get a reason. No attacker ever gets a hello.
         assert not answer or (kind == "another node's certificate" and b"is not valid for node n2" in answer), kind
 
 
@@ -227,7 +225,7 @@ async def undisturbed_load(cluster: TlsCluster) -> AsyncIterator[str]:
     assert not any(line["event"] == "replica disconnected" for line in cluster.log(leader))
 
 
-async def test_attacks_are_cut_unread_while_the_cluster_serves(tmp_path: Path) -> None:
+async def test_tls_hostile_connections_are_closed_unread_while_the_cluster_serves(tmp_path: Path) -> None:
     async with TlsCluster(tmp_path, LONG_TIMEOUTS) as cluster:
         kinds = attacks(cluster, Authority(tmp_path / "other"))
         async with undisturbed_load(cluster) as leader:
@@ -235,7 +233,7 @@ async def test_attacks_are_cut_unread_while_the_cluster_serves(tmp_path: Path) -
                 await attack_wave(cluster, leader, kinds)
 
 
-async def test_a_crowd_cannot_use_up_the_descriptors(cluster: TlsCluster) -> None:
+async def test_tls_connection_flood_cannot_exhaust_file_descriptors(cluster: TlsCluster) -> None:
     leader = await cluster.leader()
     shard, port = cluster.nodes[leader].children()[0], cluster.port(leader)
     resource.prlimit(shard, resource.RLIMIT_NOFILE, (256, 256))
@@ -266,8 +264,8 @@ async def test_a_crowd_cannot_use_up_the_descriptors(cluster: TlsCluster) -> Non
         (("--tls-ca", "{n2}/ca.crt", "--tls-cert", "{n1}/node.crt", "--tls-key", "{n1}/node.key"), 1, "has expired"),
     ],
 )
-def test_a_node_that_others_can_reach_does_not_start_without_good_certificates(
-    tmp_path: Path, flags: tuple[str, ...], code: int, said: str
+def test_tls_is_required_to_start_on_a_reachable_address(
+    tmp_path: Path, flags: tuple[str, ...], code: int, payload: str
 ) -> None:
     authority = Authority(tmp_path / "certs")
     authority.files("n1", days_ago=61)
@@ -279,5 +277,5 @@ def test_a_node_that_others_can_reach_does_not_start_without_good_certificates(
     ended = subprocess.run(
         [*argv, *(flag.format(**places) for flag in flags)], capture_output=True, text=True, timeout=60, check=False
     )
-    assert (ended.returncode, said in ended.stderr) == (code, True), ended.stderr
+    assert (ended.returncode, payload in ended.stderr) == (code, True), ended.stderr
     assert "Traceback" not in ended.stderr

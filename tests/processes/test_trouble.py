@@ -1,4 +1,4 @@
-"""Disks that are full, wiped or unusable, and strangers at the port."""
+"""Real nodes with full, wiped or unusable disks, garbage on the Raft port, and too many clients."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.processes
 MIB = 1024 * 1024
 
 
-async def test_a_full_store_refuses_to_publish_while_receiving_and_acking_go_on(tmp_path: Path) -> None:
+async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: Path) -> None:
     extra = ("--store-bytes-max", str(64 * MIB), "--room-reserve-bytes", str(16 * MIB))
     async with Cluster(tmp_path, 1, extra) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
@@ -56,7 +56,7 @@ async def test_a_full_store_refuses_to_publish_while_receiving_and_acking_go_on(
         await eventually(takes_messages, "there is room again")
 
 
-async def test_a_full_leader_hands_over_and_no_send_is_refused(tmp_path: Path) -> None:
+async def test_full_disk_on_leader_causes_handover_and_no_send_fails(tmp_path: Path) -> None:
     extra = ("--store-bytes-max", str(64 * MIB), "--room-reserve-bytes", str(24 * MIB))
     async with Cluster(tmp_path, 3, extra) as cluster:
         full = await cluster.leader()
@@ -79,7 +79,7 @@ async def test_a_full_leader_hands_over_and_no_send_is_refused(tmp_path: Path) -
         assert (await cluster.counts(full, "q"))["ready"] == sent + 10
 
 
-async def test_a_wiped_follower_gets_a_copy_while_the_leader_serves(tmp_path: Path) -> None:
+async def test_snapshot_restores_wiped_follower_while_the_leader_serves(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         leader = await cluster.leader()
@@ -128,7 +128,7 @@ async def run(*command: str) -> int:
 
 
 @pytest.mark.parametrize("trouble", ["a file in the way", "a full disk"])
-async def test_a_node_does_not_start_on_an_unusable_directory(tmp_path: Path, trouble: str) -> None:
+async def test_startup_fails_on_an_unusable_directory(tmp_path: Path, trouble: str) -> None:
     place = tmp_path / "place"
     if trouble == "a file in the way":
         place.write_text("not a directory")
@@ -154,7 +154,7 @@ async def test_a_node_does_not_start_on_an_unusable_directory(tmp_path: Path, tr
             await run("umount", str(place))
 
 
-async def test_a_node_does_not_start_on_another_nodes_store(tmp_path: Path) -> None:
+async def test_startup_fails_on_another_nodes_store(tmp_path: Path) -> None:
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
         async with Cluster(tmp_path / name, 1) as cluster:
@@ -209,19 +209,19 @@ async def send_garbage(cluster: Cluster) -> None:
         finally:
             writer.close()
 
-    # Fewer than there may be at a time: else one more ends another, which then is not told why.
+    # Stay below the connection limit. Above it, a new connection evicts an older one, which then gets no reason.
     rounds = UNIDENTIFIED_MAX // len(garbage)
     answers = await asyncio.gather(*(is_cut(sent) for _ in range(rounds) for sent in garbage.values()))
     for name, answer in zip(list(garbage) * rounds, answers, strict=True):
         assert not answer, (name, "the port speaks TLS only")
 
 
-async def test_a_stranger_at_the_port_is_cut_unread(cluster: Cluster) -> None:
+async def test_raft_port_closes_unauthenticated_connections_unread(cluster: Cluster) -> None:
     await send_garbage(cluster)
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
 
 
-async def test_many_large_receives_at_once_are_all_answered(cluster: Cluster) -> None:
+async def test_concurrent_large_receives_all_succeed(cluster: Cluster) -> None:
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
     for _ in range(8):
         await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"messages": [{"body": "x" * 1_000_000}] * 10})
@@ -236,7 +236,7 @@ async def test_many_large_receives_at_once_are_all_answered(cluster: Cluster) ->
     assert sum(await asyncio.gather(*(take() for _ in range(20)))) == 80
 
 
-async def test_more_clients_than_descriptors_are_told_so_and_the_others_are_served(tmp_path: Path) -> None:
+async def test_connection_limit_rejects_excess_clients_and_serves_the_others(tmp_path: Path) -> None:
     limited = Cluster(tmp_path, 1)
     limited.nodes["n1"].prefix = ("prlimit", "--nofile=160:160")
     limited.nodes["n1"].argv += ["--connections-per-address-max", "10000"]

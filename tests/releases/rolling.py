@@ -6,7 +6,7 @@ import re
 import signal
 from typing import NamedTuple
 
-from tests.processes.nodes import PATIENCE_S, Cluster, eventually
+from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import Session
 from tests.releases.data.upgrade import stop
@@ -110,4 +110,4 @@ async def force_snapshot(cluster, asked, queue):
             first_index = re.search(r"^trimaran_first_index\S* (\S+)$", await response.text(), re.MULTILINE)
         return first_index is not None and float(first_index[1]) > missed_index
 
-    await eventually(is_compacted, "the leader has dropped the log", 2 * PATIENCE_S)
+    await eventually(is_compacted, "the leader has dropped the log", 2 * WAIT_TIMEOUT_S)

@@ -14,7 +14,7 @@ import pytest
 from tests.chaos.fleet import never_said
 from tests.chaos.load import Habits, Load
 from tests.cli.test_local import first_port
-from tests.processes.nodes import PATIENCE_S, eventually
+from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import BALLAST, RollingCluster, force_snapshot
@@ -144,7 +144,7 @@ async def check_old_release_refuses_the_store(cluster, name, old):
     await stop(cluster, signal.SIGKILL, name)
     before = stored_bytes(node.directory)
     cluster.start(name, old)
-    assert await asyncio.to_thread(node.process.wait, PATIENCE_S) == 1
+    assert await asyncio.to_thread(node.process.wait, WAIT_TIMEOUT_S) == 1
     assert f"the store has format {LEVEL_MAX}" in node.log.read_text()
     assert stored_bytes(node.directory) == before
     cluster.start(name, WORKING_TREE)
@@ -187,7 +187,7 @@ async def local_cluster(code, directory, port):
         body = None if document is None else json.dumps(document).encode()
         headers = {"Content-Type": "application/json"}
         sent = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body, headers, method=method)
-        with urllib.request.urlopen(sent, timeout=PATIENCE_S) as response:
+        with urllib.request.urlopen(sent, timeout=WAIT_TIMEOUT_S) as response:
             return json.load(response)
 
     async def is_ready():
@@ -195,11 +195,11 @@ async def local_cluster(code, directory, port):
         return "is ready" in output.read_text()
 
     try:
-        await eventually(is_ready, "the local cluster is ready", 2 * PATIENCE_S)
+        await eventually(is_ready, "the local cluster is ready", 2 * WAIT_TIMEOUT_S)
         yield request
     finally:
         process.terminate()
-        await asyncio.to_thread(process.wait, PATIENCE_S)
+        await asyncio.to_thread(process.wait, WAIT_TIMEOUT_S)
 
 
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):

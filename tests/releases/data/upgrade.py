@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import signal
 
-from tests.processes.nodes import PATIENCE_S, POLL_S, eventually
+from tests.processes.nodes import POLL_S, WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import HOUR_MS
 from trimaran.storage.levels import LEVEL_MAX
@@ -21,7 +21,7 @@ async def stop(cluster, number, *names):
         else:
             cluster.nodes[name].process.send_signal(number)  # The supervisor stops its children in order.
     for name in names:
-        await asyncio.to_thread(cluster.nodes[name].process.wait, PATIENCE_S)
+        await asyncio.to_thread(cluster.nodes[name].process.wait, WAIT_TIMEOUT_S)
         cluster.nodes[name].kill()
 
 
