@@ -10,8 +10,8 @@ from benchmarks.checks.served import served
 from tests.api.test_memory_budget import ADMIN, BUDGET, OTHER, SECRET, fill_queue, flood_with_keys, flood_without_keys
 from tests.cluster.network.certs import Authority
 from tests.processes.nodes import Cluster
+from tests.processes.test_disks_and_overload import send_garbage
 from tests.processes.test_tls import TlsCluster, attack_wave, attacks, undisturbed_load
-from tests.processes.test_trouble import send_garbage
 from tests.storage.database.disk_helpers import opened
 from tests.storage.harness import tick
 from trimaran.cluster.network.wire import FRAME_BYTES_MAX

@@ -46,7 +46,9 @@ async def test_tracing_error_names_the_missing_dependencies(server: Path, tmp_pa
     assert (code, "pip install '/path/to/trimaran[tracing]'" in said) == (2, True)
 
 
-async def test_client_install_uses_a_node_and_explains_the_server_extra(client: Path, server: Path, tmp_path: Path) -> None:
+async def test_client_install_uses_a_node_and_explains_the_server_extra(
+    client: Path, server: Path, tmp_path: Path
+) -> None:
     for command in ("serve", "local", "bench", "certs", "recover"):
         code, said = await call(client, command)
         assert (code, said.count("\n")) == (2, 1)
