@@ -11,20 +11,20 @@ from tests.releases.surface.intended import complaint
 BREAKS = {
     # part: file, text, its replacement, and the differences that this must cause
     "commands": [
-        ("trimaran/cli/messages.py", 'Parameter(alias="-w", ', "Parameter(", ["trimaran receive -w"]),
+        ("api/cli/messages.py", 'Parameter(alias="-w", ', "Parameter(", ["trimaran receive -w"]),
         # `send` would take the unknown flag for the body, and still parse.
-        ("trimaran/cli/messages.py", "    unique: Annotated[", "    only: Annotated[", ["trimaran send --unique"]),
-        ("trimaran/cli/main.py", '"scrub": (', '"verify": (', ["trimaran scrub"]),
+        ("api/cli/messages.py", "    unique: Annotated[", "    only: Annotated[", ["trimaran send --unique"]),
+        ("api/cli/main.py", '"scrub": (', '"verify": (', ["trimaran scrub"]),
     ],
     "settings": [
         (
-            "trimaran/node/config.py",
+            "api/config.py",
             "ge=1, le=64)",
             "ge=1, le=8)",
             [f"setting gateways = 64 ({s})" for s in ("file", "environment")],
         ),
         (
-            "trimaran/node/config.py",
+            "api/config.py",
             '= "info"',
             '= "error"',
             [
@@ -57,7 +57,7 @@ BREAKS = {
     ],
     "package": [("pyproject.toml", "\ntaskiq = ", "\nother = ", ["extra taskiq"])],
     "http": [
-        ("trimaran/cli/terminal/output.py", " = 3\n", " = 5\n", ["trimaran receive inbox --json: exit code"]),
+        ("api/terminal/output.py", " = 3\n", " = 5\n", ["trimaran receive inbox --json: exit code"]),
         ("api/native/quotas.py", 'Route("DELETE"', 'Route("POST"', ["DELETE /v1/quotas/{}"]),
         (
             "api/native/receive.py",
@@ -66,9 +66,9 @@ BREAKS = {
             ["POST /v1/queues/{}/receive request.wait_ms: maximum"],
         ),
         ("api/native/receive.py", "    indexing: Not", "    busy: Not", ["POST /v1/queues/{}/receive 200.indexing"]),
-        ("api/admin/metrics.py", '"trimaran_term"', '"trimaran_epoch"', ["metric trimaran_term"]),
+        ("api/node/metrics.py", '"trimaran_term"', '"trimaran_epoch"', ["metric trimaran_term"]),
         (
-            "api/admin/metrics.py",
+            "api/node/metrics.py",
             'is connected.", "peer"',
             'is connected.", "node"',
             ["metric trimaran_peer_connected: provides"],

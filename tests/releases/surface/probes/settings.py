@@ -9,7 +9,8 @@ from pathlib import Path
 
 import msgspec
 
-config = importlib.import_module(sys.argv[1].partition(".cli")[0] + ".config")
+package = sys.argv[1].partition(".cli")[0]  # `api` or `trimaran.api` in the first releases
+config = importlib.import_module("trimaran.node.config" if package == "trimaran" else f"{package}.config")
 
 COMBINATIONS = (
     {"http": "0.0.0.0:7700"},
