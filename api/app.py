@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections import ChainMap
 from collections.abc import Sequence
+from functools import cache, partial
 
 import msgspec
 from aiohttp import web
@@ -40,7 +41,12 @@ from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.runtime.process import forever
 
-_OPENAPI = document(ROUTES)
+
+@cache
+def _openapi(prefix: str) -> msgspec.Raw:
+    """Encode the OpenAPI document. This is done on first use, since it would add a tenth to a gateway's start."""
+    servers = {"servers": [{"url": prefix}]} if prefix else {}
+    return msgspec.Raw(msgspec.json.encode(document(ROUTES) | servers))
 
 
 MIDDLEWARES = (endpoint.aws_middleware, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
@@ -69,8 +75,7 @@ def application(
     app[METER] = Meter(settings.gateway)
     app[metrics.CACHE] = metrics.Cache()
     app[PUBLIC_URL] = public = PublicUrl(settings.public_url)
-    servers = {"servers": [{"url": public.prefix}]} if public.prefix else {}
-    app[DESCRIPTION] = msgspec.Raw(msgspec.json.encode(_OPENAPI | servers))
+    app[DESCRIPTION] = partial(_openapi, public.prefix)
     for route in SERVED:
         app.router.add_route(route.method, route.path, route.handler)
     add_console(app, ROUTES)

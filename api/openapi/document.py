@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -23,7 +24,8 @@ from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import KEY_ID
 from trimaran.storage.roles import PATTERN as NAME_PATTERN
 
-DESCRIPTION = web.AppKey("description", msgspec.Raw)
+DESCRIPTION = web.AppKey[Callable[[], msgspec.Raw]]("description")
+"""Returns the encoded document. The first call is slow."""
 _NUMBER = {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}
 _QUEUE, _CLIENT_ID = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
 _IN_PATH: dict[str, dict[str, Any]] = {
@@ -144,7 +146,7 @@ def _shown(examples: list[Any]) -> dict[str, Any]:
 
 async def get_description(request: web.Request) -> web.Response:
     """Get this OpenAPI document."""
-    return respond_json(request.config_dict[DESCRIPTION])
+    return respond_json(await asyncio.to_thread(request.config_dict[DESCRIPTION]))
 
 
 ROUTES = (Route("GET", "/openapi.json", get_description, Right.OPEN, None, {200: dict[str, Any]}),)
