@@ -204,7 +204,7 @@ class Rules(ModelComparison):
                 elif found.state == "ready" and message.due_ms:
                     assert message.due_ms <= now_ms
                     queue.counts.lease_ended += bool(message.token)
-                    message.again |= bool(message.token) and message.attempts > 1
+                    message.requeued |= bool(message.token) and message.attempts > 1
                     if not message.token:
                         self.model.lifetimes.restart(message, message.due_ms)
                     message.ready_ms = message.due_ms
