@@ -1,1 +1,1 @@
-"""Measurements of whole clusters."""
+"""Benchmarks of whole clusters."""

@@ -1,10 +1,11 @@
-"""How quick the console is with many queues and messages, and what senders notice of somebody who uses it.
+"""Measure the console's response times with many queues and messages, and its effect on send latency.
 
     python -m benchmarks.console --queues 10000 --messages 1000000
 
-Half of the messages are in one queue, the others spread over all. The leader's history is made up: three days of
-the queues that are drawn, and the last minute of all. A sender asks the leader 200 times a second; in every other round
-somebody opens two of its pages a second as well. Three nodes and the clients share this machine.
+Half of the messages are in one queue, and the rest are spread over all queues. The leader gets a synthetic flow
+history: three days for the charted queues, and the last minute for all. A producer sends to the leader 200 times per
+second. In every other round, a client also loads two console pages per second. The three nodes and the clients share
+this machine.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ MESSAGE = {"body": "x" * 100}
 
 
 async def call(http: ClientSession, method: str, path: str, document: Any = None) -> Any:
-    async with http.request(method, f"/v1/queues{path}", json=document) as answer:
-        return await answer.json()
+    async with http.request(method, f"/v1/queues{path}", json=document) as response:
+        return await response.json()
 
 
 async def fill(http: ClientSession, queues: int, messages: int) -> None:
-    """Make the queues, and send the messages."""
+    """Create the queues and send the messages."""
     numbers, each = iter(range(queues)), messages // 2 // queues
 
     async def work() -> None:
@@ -69,8 +70,8 @@ async def fill(http: ClientSession, queues: int, messages: int) -> None:
     await call(http, "POST", "/q0/receive", {"max": BATCH, "consumer": "worker", "lease_ms": 3_600_000})
 
 
-async def make_up_past(http: ClientSession, path: Path) -> None:
-    """Put a history in a node's place in which all queues are busy."""
+async def write_synthetic_history(http: ClientSession, path: Path) -> None:
+    """Replace a node's flow history with a synthetic one in which all queues are busy."""
     series, after = [ALL_QUEUES], ""
     while page := (await call(http, "GET", f"?after={after}"))["queues"]:
         for queue in page:
@@ -85,7 +86,9 @@ async def make_up_past(http: ClientSession, path: Path) -> None:
 
 
 async def measure(http: ClientSession, rounds: int) -> None:
-    """Time sends and pages, and tell. A round lasts for a step, so each has one pass of the recorder in it."""
+    """Time sends and page loads, and print the results. A round lasts one history step, so it includes one
+    recording.
+    """
     took_ms: dict[str, list[float]] = defaultdict(list)
     sizes: dict[str, str] = {}
     pages, files_bytes = itertools.cycle(PAGES), sum((DIRECTORY / name).stat().st_size for name in FILES)
@@ -97,13 +100,13 @@ async def measure(http: ClientSession, rounds: int) -> None:
 
     async def browse() -> None:
         path, began_s = f"/console{next(pages)}", time.perf_counter()
-        async with http.get(path) as answer:
-            sizes[path] = f"{(len(await answer.read()) + files_bytes) / 1000:.0f}"
+        async with http.get(path) as response:
+            sizes[path] = f"{(len(await response.read()) + files_bytes) / 1000:.0f}"
         for name in (path, "all pages"):
             took_ms[name].append(1000 * (time.perf_counter() - began_s))
 
     for is_browsed in (False, True) * rounds:
-        async with asyncio.TaskGroup() as group:  # nobody waits for an answer: a stall counts for all that it meets
+        async with asyncio.TaskGroup() as group:  # open loop, so a stall counts for every request it delays
             began_s = time.perf_counter()
             for number in range(round(STEP_S / SEND_EVERY_S)):
                 await asyncio.sleep(began_s + number * SEND_EVERY_S - time.perf_counter())
@@ -122,7 +125,7 @@ def percentiles(values: list[float]) -> list[str]:
 async def run(url: str, history: Path, options: argparse.Namespace) -> None:
     async with ClientSession(url, raise_for_status=True) as http:
         await fill(http, options.queues, options.messages)
-        await make_up_past(http, history)
+        await write_synthetic_history(http, history)
         await measure(http, options.rounds)
 
 
@@ -130,7 +133,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--queues", type=int, default=10_000)
     parser.add_argument("--messages", type=int, default=1_000_000)
-    parser.add_argument("--rounds", type=int, default=5, help=f"of {STEP_S} s without and {STEP_S} s with the console")
+    parser.add_argument(
+        "--rounds", type=int, default=5, help=f"each is {STEP_S} s without and {STEP_S} s with the console"
+    )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="trimaran-") as directory, started(directory) as nodes:
         leader = Client(nodes[0].url).request("GET", "/v1/cluster")["shards"][0]["leader"]

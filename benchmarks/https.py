@@ -1,4 +1,4 @@
-"""What HTTPS costs a gateway: the same small sends on a node without and one with it, in turns.
+"""Measure the cost of HTTPS to a gateway, by alternating the same small sends between a node with and without it.
 
 python -m benchmarks.https
 python -m benchmarks.https --rounds 1 --scale 0.1
@@ -25,15 +25,15 @@ from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, print_line, 
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 HTTP_PORT = 18_700
-PATIENCE_S = 60.0
+READY_TIMEOUT_S = 60.0
 POLL_S = 0.05
 BODY_BYTES = 100
 CLIENTS = 8
-"""Who make new connections at the same time."""
+"""The number of clients that open new connections concurrently."""
 
 
 def gateway_cpu_s(node: LocalNode) -> float:
-    """Seconds that the node's gateway has computed since it began."""
+    """Return the CPU seconds that the node's gateway has used since it started."""
     assert node.process is not None
     pid = node.process.pid
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
@@ -41,26 +41,26 @@ def gateway_cpu_s(node: LocalNode) -> float:
         child for child in children if b"trimaran.node.gateway" in Path(f"/proc/{child}/cmdline").read_bytes()
     )
     fields = Path(f"/proc/{gateway}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # in user mode, in the kernel
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # user and system time
 
 
 async def reconnect(url: str, sends: int) -> None:
-    """Send one by one, each on a connection of its own."""
+    """Send single messages, each on a new connection."""
 
     async def client() -> None:
         for _ in range(sends // CLIENTS):
             connection = await Connection.open(url)
-            answer = await connection.request("POST", path_of("queue", "q", "messages"), b'{"body":"x"}')
-            assert answer.status == 201, answer
+            response = await connection.request("POST", path_of("queue", "q", "messages"), b'{"body":"x"}')
+            assert response.status == 201, response
             connection.close()
 
     await asyncio.gather(*(client() for _ in range(CLIENTS)))
 
 
 def measure(node: LocalNode, scale: float) -> dict[str, float]:
-    """Sends a second, and microseconds that the gateway computes for one."""
+    """Return the sends per second and the gateway's CPU microseconds per send, for each load."""
     client, found = Client(node.url), dict[str, float]()
-    until_s = time.monotonic() + PATIENCE_S
+    until_s = time.monotonic() + READY_TIMEOUT_S
     while True:
         try:
             client.request("PUT", path_of("queue", "q"), {})
@@ -71,8 +71,8 @@ def measure(node: LocalNode, scale: float) -> dict[str, float]:
             time.sleep(POLL_S)
     plan = Plan(urls=[node.url], messages=int(20_000 * scale), connections=64, body_bytes=BODY_BYTES, queue="q")
     loads: dict[str, tuple[int, Callable[[], object]]] = {
-        "connections kept": (plan.messages, lambda: run(plan, "publish")),
-        "each on a new connection": (
+        "keep-alive": (plan.messages, lambda: run(plan, "publish")),
+        "new connection per send": (
             int(4_000 * scale),
             lambda: asyncio.run(reconnect(node.url, int(4_000 * scale))),
         ),
@@ -81,7 +81,7 @@ def measure(node: LocalNode, scale: float) -> dict[str, float]:
         before_s, began_s = gateway_cpu_s(node), time.monotonic()
         load()
         found[f"{name}: sends/s"] = sends / (time.monotonic() - began_s)
-        found[f"{name}: gateway's µs a send"] = 1e6 * (gateway_cpu_s(node) - before_s) / sends
+        found[f"{name}: gateway CPU µs per send"] = 1e6 * (gateway_cpu_s(node) - before_s) / sends
     client.close()
     return found
 
@@ -102,7 +102,7 @@ async def on_node(directory: Path, certificates: Path | None, scale: float) -> d
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=4)
-    parser.add_argument("--scale", type=float, default=1.0, help="a part of the load")
+    parser.add_argument("--scale", type=float, default=1.0, help="fraction of the full load to run")
     options = parser.parse_args()
     found: dict[str, dict[bool, list[float]]] = defaultdict(lambda: {False: [], True: []})
     with tempfile.TemporaryDirectory(prefix="trimaran-") as place:

@@ -1,10 +1,10 @@
-"""What a request costs a gateway, and a message the rules, in instructions: the same figures on a busy machine.
+"""Count the CPU instructions per request in a gateway, and per message in the state machine.
 
 python -m benchmarks.instructions
 
-Valgrind counts them, so that nothing else on the machine matters; the kernel's are not in it. A gateway is given
-requests without sockets, by 64 connections, and a cluster that answers at once; the rules are given entries, in memory.
-Each is run twice, and the difference counted. It takes some minutes.
+Valgrind does the counting, so the results do not depend on machine load. Kernel instructions are not included. The
+gateway gets requests on 64 fake connections, and a fake cluster responds immediately. The state machine applies entries
+to an in-memory store. Each case runs at two lengths, and the difference is counted. This takes several minutes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from trimaran.storage.settings import QueueSettings
 
 CONNECTIONS = 64
 ROUNDS = {"gateway": (5, 25), "rules": (20, 70)}
-"""Of the two runs of each."""
+"""The number of rounds in the short and the long run."""
 BODY = 1024
 TOKEN, MESSAGE_ID, NOW_MS = 1 << 61, 12345, 1_700_000_000_000
 OUTCOMES: dict[type[Operation], Outcome] = {
@@ -54,14 +54,14 @@ REQUESTS = {
     "ack": ("ack", {"receipts": [f"1{TOKEN:016x}{MESSAGE_ID:x}"]}),
 }
 ENTRIES = {"one to an entry": (1, 1), "32 single ones to an entry": (1, 32), "batches of 256": (256, 1)}
-"""Messages of an operation, operations of an entry."""
+"""The messages per operation and the operations per entry of each case."""
 
 
-# --- a gateway --------------------------------------------------------------------------------------------------------
+# --- gateway ---
 
 
 class _Cluster:
-    """Answers at once."""
+    """A fake cluster client that responds immediately."""
 
     block = memoryview(encode_block([(b"x" * BODY, b"")]))
 
@@ -73,15 +73,15 @@ class _Cluster:
 
 
 class _Socket(asyncio.Transport):
-    """Tells of answers."""
+    """A fake transport that releases a semaphore for each response."""
 
-    def __init__(self, answered: asyncio.Semaphore) -> None:
+    def __init__(self, responded: asyncio.Semaphore) -> None:
         super().__init__()
-        self._answered = answered
+        self._responded = responded
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        assert bytes(data).startswith(b"HTTP/1.1 20"), f"the gateway answered {bytes(data)!r}"
-        self._answered.release()
+        assert bytes(data).startswith(b"HTTP/1.1 20"), f"unexpected response from the gateway: {bytes(data)!r}"
+        self._responded.release()
 
     def get_extra_info(self, name: str, default: object = None) -> object:
         return ("127.0.0.1", 1) if name == "peername" else default
@@ -96,32 +96,32 @@ class _Socket(asyncio.Transport):
         pass
 
 
-async def ask_gateway(kind: str, rounds: int) -> None:
-    """Have each connection make `rounds` requests."""
+async def run_gateway(kind: str, rounds: int) -> None:
+    """Send `rounds` requests on each connection."""
     server = HttpServer(cast(ClusterClient, _Cluster()), HttpSettings())
     await server._runner.setup()
     accept = cast(GuardedServer, server._runner.server)
-    path, wish = REQUESTS[kind]
-    body = msgspec.json.encode(wish)
+    path, params = REQUESTS[kind]
+    body = msgspec.json.encode(params)
     head = f"POST /v1/queues/orders/{path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: */*\r\nContent-Type: application/json"
     request = f"{head}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
-    answered = asyncio.Semaphore(0)
+    responded = asyncio.Semaphore(0)
     connections = [accept() for _ in range(CONNECTIONS)]
     for connection in connections:
-        connection.connection_made(_Socket(answered))
+        connection.connection_made(_Socket(responded))
     for _ in range(rounds):
         for connection in connections:
             connection.data_received(request)
         for _ in connections:
-            await answered.acquire()
+            await responded.acquire()
 
 
-# --- the rules --------------------------------------------------------------------------------------------------------
+# --- state machine ---
 
 
-def live_through(batch: int, singles: int, rounds: int) -> None:
-    """Send, receive and ack, an entry each, `rounds` times."""
-    gc.disable()  # one full collection in the longer run alone would be a tenth of the figure
+def run_state_machine(batch: int, singles: int, rounds: int) -> None:
+    """Apply a send entry, a receive entry and an ack entry, `rounds` times."""
+    gc.disable()  # a full collection in only the longer run would add a tenth to the result
     store, seq, now_ms = MemoryStore(), 0, NOW_MS
     block = encode_block([(b"x" * BODY, b"")] * batch)
 
@@ -135,7 +135,7 @@ def live_through(batch: int, singles: int, rounds: int) -> None:
         store.append(index, 1, entry)
         return machine.apply(store, index, entry)
 
-    store.begin()  # and no commit: how the store in memory saves is no work of the rules
+    store.begin()  # never committed: the memory store's commit is not state machine work
     apply([PutQueue("orders", QueueSettings())])
     for done in range(rounds):
         apply([Send("orders", batch)] * singles, block)
@@ -145,40 +145,40 @@ def live_through(batch: int, singles: int, rounds: int) -> None:
         apply([Ack("orders", [Claim(of.token, each.message_id, each.count) for each in of.deliveries]) for of in held])
 
 
-# --- counting ---------------------------------------------------------------------------------------------------------
+# --- counting ---
 
 
 def instructions(what: str, name: str, rounds: int) -> int:
-    """What one run takes, from the start of Python to its end."""
+    """Return the instructions of one run, from interpreter start to exit."""
     tool = ["valgrind", "--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]
     run = [*tool, sys.executable, "-m", "benchmarks.instructions", what, name, str(rounds)]
-    told = subprocess.run(run, env={**os.environ, "PYTHONHASHSEED": "0"}, capture_output=True, text=True, check=True)
-    found = re.search(r"I\s+refs:\s+([\d,]+)", told.stderr)
-    assert found is not None, told.stderr
+    result = subprocess.run(run, env={**os.environ, "PYTHONHASHSEED": "0"}, capture_output=True, text=True, check=True)
+    found = re.search(r"I\s+refs:\s+([\d,]+)", result.stderr)
+    assert found is not None, result.stderr
     return int(found[1].replace(",", ""))
 
 
-def count(what: str, name: str, of_a_round: int) -> int:
-    """Instructions of one request, or of one message's life."""
+def count(what: str, name: str, per_round: int) -> int:
+    """Return the instructions per request, or per message from send to ack."""
     print_line(f"{what}: {name} …")
     few, many = ROUNDS[what]
-    return (instructions(what, name, many) - instructions(what, name, few)) // (many - few) // of_a_round
+    return (instructions(what, name, many) - instructions(what, name, few)) // (many - few) // per_round
 
 
 def main() -> None:
-    """Count, and show."""
+    """Count all cases and print a table, or run the single case that the arguments name."""
     runs: dict[str, Callable[[str, int], None]] = {
-        "gateway": lambda name, rounds: uvloop.run(ask_gateway(name, rounds)),
-        "rules": lambda name, rounds: live_through(*ENTRIES[name], rounds),
+        "gateway": lambda name, rounds: uvloop.run(run_gateway(name, rounds)),
+        "rules": lambda name, rounds: run_state_machine(*ENTRIES[name], rounds),
     }
     if len(sys.argv) == 4:
         runs[sys.argv[1]](sys.argv[2], int(sys.argv[3]))
         return
     if shutil.which("valgrind") is None:
-        raise SystemExit("There is no valgrind: apt-get install valgrind")
+        raise SystemExit("valgrind is not installed. Run: apt-get install valgrind")
     rows = [("gateway", name, count("gateway", name, CONNECTIONS)) for name in REQUESTS]
     rows += [("rules", name, count("rules", name, batch * singles)) for name, (batch, singles) in ENTRIES.items()]
-    print_table(("of", "for one", "instructions"), [(what, name, f"{found:,}") for what, name, found in rows])
+    print_table(("component", "case", "instructions"), [(what, name, f"{found:,}") for what, name, found in rows])
 
 
 if __name__ == "__main__":

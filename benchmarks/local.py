@@ -1,10 +1,10 @@
-"""The standard measurement: three nodes and the client on this one machine.
+"""The standard benchmark: three nodes and the client on this machine.
 
     python -m benchmarks.local
     python -m benchmarks.local --quick --json figures.json
 
-Everything shares the machine's cores, so figures of different machines, or of a busy one, say little: compare what was
-measured in one run.
+All processes share the machine's cores, so results from different or busy machines are not comparable. Compare only
+results from the same run.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import print_line, print_table
 
 NODES = ("n1", "n2", "n3")
-PATIENCE_S = 60.0
+READY_TIMEOUT_S = 60.0
 POLL_S = 0.02
 
 
 class Node:
-    """A `trimaran serve` of our own."""
+    """A `trimaran serve` process started by this benchmark."""
 
     def __init__(self, name: str, data: Path, http: int, raft: int, peers: str) -> None:
         self.name, self.url = name, f"http://127.0.0.1:{http}"
@@ -54,14 +54,14 @@ class Node:
             self._process = subprocess.Popen(self._argv, stderr=log, start_new_session=True)
 
     def kill(self) -> None:
-        """End all its processes at once."""
+        """Kill all processes of the node."""
         if self._process.poll() is None:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
 
     def wait(self) -> None:
-        """Wait until it is ready."""
-        deadline_s = time.monotonic() + PATIENCE_S
+        """Wait until the node is ready."""
+        deadline_s = time.monotonic() + READY_TIMEOUT_S
         while not self._is_ready():
             if time.monotonic() > deadline_s or self._process.poll() is not None:
                 raise SystemExit(f"{self.name} did not become ready; see {self._log}")
@@ -75,7 +75,7 @@ class Node:
             return False
 
     def shard_memory_mib(self) -> dict[str, float]:
-        """Resident memory of its shard: its own, and what the kernel keeps mapped of the store and can take back."""
+        """Return the shard's resident memory: anonymous pages, and mapped store pages that the kernel can reclaim."""
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
         shard = next(pid for pid in children if b"trimaran.cluster.shard" in Path(f"/proc/{pid}/cmdline").read_bytes())
         status = dict(line.split(":", 1) for line in Path(f"/proc/{shard}/status").read_text().splitlines())
@@ -86,7 +86,7 @@ class Node:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody uses right now."""
+    """Return ports that are currently unused."""
     probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [probe.getsockname()[1] for probe in probes]
     for probe in probes:
@@ -96,7 +96,7 @@ def free_ports(count: int) -> list[int]:
 
 @contextmanager
 def started(directory: str) -> Iterator[list[Node]]:
-    """Three nodes with their data in `directory`, ready to serve."""
+    """Start three nodes with their data in `directory`, and yield them once they are ready."""
     make(Path(directory) / SEAL_KEY)
     ports = free_ports(2 * len(NODES))
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NODES, ports[3:], strict=True))
@@ -118,13 +118,13 @@ def started(directory: str) -> Iterator[list[Node]]:
 
 
 def measure(nodes: list[Node], scale: float, report: Callable[[str], None]) -> dict[str, Any]:
-    """Run the standard set; `scale` 1 is the full one."""
+    """Run the standard set of loads. A `scale` of 1 is the full size."""
     urls = [node.url for node in nodes]
     found: dict[str, Any] = {}
     sets = {
-        "one by one, 64 outstanding": Plan(urls=urls, messages=int(20_000 * scale), connections=64),
-        "one by one, 512 outstanding": Plan(urls=urls, messages=int(40_000 * scale), connections=512),
-        "batches of 256, 8 outstanding": Plan(urls=urls, messages=int(200_000 * scale), batch=256, connections=8),
+        "single messages, 64 in flight": Plan(urls=urls, messages=int(20_000 * scale), connections=64),
+        "single messages, 512 in flight": Plan(urls=urls, messages=int(40_000 * scale), connections=512),
+        "batches of 256, 8 in flight": Plan(urls=urls, messages=int(200_000 * scale), batch=256, connections=8),
     }
     for name, plan in sets.items():
         report(name)
@@ -152,7 +152,7 @@ def _backlog(nodes: list[Node], waiting: int, report: Callable[[str], None]) -> 
     plan = Plan(urls=[node.url for node in nodes], messages=waiting, batch=256, connections=8)
     results, _ = run(plan, "publish")
     full = [node.shard_memory_mib() for node in nodes]
-    report("killing a node and starting it again")
+    report("killing and restarting each node")
     restarts = []
     for node in nodes:
         node.kill()
@@ -167,7 +167,7 @@ def _backlog(nodes: list[Node], waiting: int, report: Callable[[str], None]) -> 
 
 
 def show(found: dict[str, Any]) -> None:
-    """Print the figures for people."""
+    """Print the results as a table."""
     rows = []
     for name, figures in found.items():
         for result in figures["results"]:
@@ -175,9 +175,9 @@ def show(found: dict[str, Any]) -> None:
             took = send or result.latency.get("send") or result.latency["receive"]
             rows.append((name, result.workload, round(result.messages_per_s), took.p50_ms, took.p99_ms))
     print_table(
-        ("what", "workload", "messages/s", "p50 ms", "p99 ms"), rows, numbers=("messages/s", "p50 ms", "p99 ms")
+        ("load", "workload", "messages/s", "p50 ms", "p99 ms"), rows, numbers=("messages/s", "p50 ms", "p99 ms")
     )
-    print_line("p50 and p99: of a send; of a receive when consuming; of a message from end to end when streaming.")
+    print_line("p50 and p99: send latency; receive latency when consuming; end-to-end latency when streaming.")
     for name, figures in found.items():
         if "restart_s" in figures:
             for when in ("empty", "waiting"):
@@ -186,14 +186,14 @@ def show(found: dict[str, Any]) -> None:
             print_line(f"{name}: seconds from start to ready after a kill: {figures['restart_s']}")
         else:
             print_line(
-                f"{name}: {'nothing lost, doubled or damaged' if figures['check'].is_clean else figures['check']}"
+                f"{name}: {'no loss, duplicates or corruption' if figures['check'].is_clean else figures['check']}"
             )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--quick", action="store_true", help="a tenth of everything")
-    parser.add_argument("--json", type=Path, help="write the figures here, too")
+    parser.add_argument("--quick", action="store_true", help="run a tenth of each load")
+    parser.add_argument("--json", type=Path, help="also write the results to this file")
     parser.add_argument("--data", type=Path, help="a directory on the disk to measure; 10 GiB should be free")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="trimaran-", dir=options.data) as directory, started(directory) as nodes:

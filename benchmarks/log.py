@@ -1,9 +1,9 @@
-"""What it costs to make a tick durable: in the log's segments, and as it would be in LMDB.
+"""Measure the cost of making a tick durable in the log's segments, compared with LMDB.
 
     python -m benchmarks.log
     python -m benchmarks.log --directory /a/folder/on/the/disk
 
-Medians of one entry a tick, without a cluster: all that is measured is the disk, and what it takes to ask it.
+Each tick writes one entry, without a cluster, so the medians cover only the disk and the code that writes to it.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.recovery import NO_CHECKPOINT
 
 SIZES = {"1 KiB": (1 << 10, 4_000), "1 MiB": (1 << 20, 200)}
-"""Bytes of an entry, and how many ticks."""
+"""The entry size in bytes and the number of ticks of each case."""
 
 
 def in_segments(folder: Path) -> Callable[[int, bytes], None]:
-    """A tick of the log, whose spares are ready, as they are but in the first seconds of a life."""
+    """Return a function that writes a tick to the log. Segments are preallocated, as on a node that has warmed up."""
     log = DiskLog(Folder(folder), spares=8)
     log.spares.fill(lambda _: None)
 
@@ -41,7 +41,7 @@ def in_segments(folder: Path) -> Callable[[int, bytes], None]:
 
 
 def in_lmdb(folder: Path) -> Callable[[int, bytes], None]:
-    """The same as a record, and a transaction each tick."""
+    """Return a function that writes a tick's entry as an LMDB record, in one transaction."""
     state = LmdbState(folder, 4 << 30)
 
     def tick(index: int, payload: bytes) -> None:
@@ -52,7 +52,7 @@ def in_lmdb(folder: Path) -> Callable[[int, bytes], None]:
 
 
 def measure(tick: Callable[[int, bytes], None], size: int, ticks: int) -> tuple[float, float]:
-    """Median time, and mean computing time, of a tick in microseconds."""
+    """Return the median wall time and the mean CPU time of a tick, in microseconds."""
     payload = os.urandom(size)
     times: list[float] = []
     cpu_s = time.process_time()
@@ -65,7 +65,7 @@ def measure(tick: Callable[[int, bytes], None], size: int, ticks: int) -> tuple[
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--directory", type=Path, help="where to write, instead of the system's folder for such")
+    parser.add_argument("--directory", type=Path, help="where to write; default: the system's temporary directory")
     chosen = parser.parse_args()
     rows = []
     for name, (size, ticks) in SIZES.items():
@@ -73,7 +73,7 @@ def main() -> None:
             with tempfile.TemporaryDirectory(dir=chosen.directory) as folder:
                 time_us, cpu_us = measure(start(Path(folder)), size, ticks)
                 rows.append((name, kind, f"{time_us:,.0f}", f"{cpu_us:,.0f}"))
-    print_table(("entry", "in", "time µs", "CPU µs"), rows)
+    print_table(("entry", "storage", "time µs", "CPU µs"), rows)
 
 
 if __name__ == "__main__":

@@ -3,11 +3,11 @@
 import time
 
 _LOOP, _LOOP_S = 200_000, 0.0095
-"""A loop, and the processor time that it takes where the limits of holds were measured."""
+"""The iterations of a reference loop, and its CPU time on the machine on which the stall limits were set."""
 
 
 def slowness() -> float:
-    """Return how many times longer than the reference this processor takes for the loop now; at least 1."""
+    """Return how many times slower than the reference machine this one runs the loop now, but at least 1."""
     begun_s, total = time.thread_time(), 0
     for number in range(_LOOP):
         total += number % 7

@@ -1,4 +1,4 @@
-"""A gateway in a process of its own, over the cluster in memory, so that what it takes can be measured from outside."""
+"""Runs a gateway over the in-memory cluster in a separate process, so that its resource use can be measured."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ from trimaran.storage.operations.send import Send, Sent
 ROOT = Path(__file__).parents[2]
 POLL_S = 0.001
 LARGE_BYTES = 2 * 1024 * 1024
-"""A block from here on is not kept."""
+"""Blocks above this size are discarded instead of stored."""
 
 
 class Served:
-    """The process, and where it serves."""
+    """The gateway process and its address."""
 
     def __init__(self, process: subprocess.Popen[bytes], port: int) -> None:
         self._process, self.pid, self.port = process, process.pid, port
         self.url = f"http://127.0.0.1:{port}"
 
     def longest_hold_s(self) -> float:
-        """The longest time since it was last asked for which the loop served nobody else, in seconds of its thread."""
+        """Return the longest event-loop stall since the previous call, in seconds of thread CPU time."""
         self._process.send_signal(signal.SIGUSR1)
         assert self._process.stdout is not None
         return float(self._process.stdout.readline())
@@ -47,9 +47,9 @@ class Served:
 
 @contextmanager
 def served(keys: dict[str, tuple[str, str]], **settings: object) -> Iterator[Served]:
-    """`keys`: secret and role by id."""
-    told = msgspec.json.encode([keys, settings]).decode()
-    command = [sys.executable, "-m", "benchmarks.checks.served", told]
+    """Start a gateway process. `keys` maps each access key ID to its secret and role."""
+    arguments = msgspec.json.encode([keys, settings]).decode()
+    command = [sys.executable, "-m", "benchmarks.checks.served", arguments]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, env={**os.environ, "PYTHONPATH": ""}) as process:
         try:
             assert process.stdout is not None
@@ -59,7 +59,7 @@ def served(keys: dict[str, tuple[str, str]], **settings: object) -> Iterator[Ser
 
 
 class _Cluster(FakeClient):
-    """Answers a send at once: what is measured is the gateway."""
+    """Confirms large sends without storing them, so that only the gateway is measured."""
 
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         if isinstance(operation, Send) and len(block) > LARGE_BYTES:
@@ -68,15 +68,15 @@ class _Cluster(FakeClient):
 
 
 async def _watch() -> None:
-    """Note how long passes of the loop take: in seconds of its thread, so that a busy machine changes nothing."""
+    """Track the longest event-loop iteration. Thread CPU time makes the result independent of machine load."""
     longest_s, before_s = 0.0, time.thread_time()
 
-    def tell() -> None:
+    def report() -> None:
         nonlocal longest_s
         print(longest_s, flush=True)
         longest_s = 0.0
 
-    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, tell)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, report)
     while True:
         await asyncio.sleep(POLL_S)
         now_s = time.thread_time()

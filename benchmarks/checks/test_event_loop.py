@@ -13,7 +13,7 @@ from tests.api import large_requests, large_responses
 
 HOLD_S_MAX = 0.05
 TRIES = 3
-"""Other programs share the processor's caches, and make any one try dearer; none makes it cheaper."""
+"""Other programs share the CPU caches. They can make an attempt slower but never faster, so the best one counts."""
 ATTACKS = large_requests.ATTACKS | large_responses.ATTACKS
 
 
@@ -35,4 +35,4 @@ async def test_large_request_blocks_the_event_loop_only_briefly(node: Served, na
         held_s.append(node.longest_hold_s() / slowness())
         if held_s[-1] < HOLD_S_MAX:
             return
-    pytest.fail(f"the loop was held for {held_s} seconds")
+    pytest.fail(f"the event loop was blocked for {held_s} seconds")

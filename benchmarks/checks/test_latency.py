@@ -26,8 +26,8 @@ async def test_revoked_key_is_refused_by_all_nodes_within_a_second(tmp_path: Pat
             key = await admin.make(maker, "manager")
 
             async def all_respond(status: int, key: Key = key) -> bool:
-                answers = await asyncio.gather(*(key.call(node, "GET", "/v1/queues") for node in cluster.nodes))
-                return {found for found, _ in answers} == {status}
+                responses = await asyncio.gather(*(key.call(node, "GET", "/v1/queues") for node in cluster.nodes))
+                return {found for found, _ in responses} == {status}
 
             assert await all_respond(200)
             assert (await admin.call(maker, "DELETE", f"/v1/keys/{key.id}"))[0] == 204

@@ -17,7 +17,7 @@ def timestamp(seconds: float) -> str:
 
 
 async def send_timers(cluster: Cluster, queue: str, count: int, due_s: float) -> None:
-    """Send messages that are due at one moment. Each has a key, and therefore a timer of its own."""
+    """Send messages that are all due at the same time. Each has a key, and therefore a separate timer."""
     at = timestamp(due_s)
     for first in range(0, count, BATCH):
         messages = [{"body": "", "key": str(number), "at": at} for number in range(first, first + BATCH)]
@@ -25,7 +25,7 @@ async def send_timers(cluster: Cluster, queue: str, count: int, due_s: float) ->
 
 
 async def lateness_s(cluster: Cluster) -> float:
-    """Send a delayed message to the quiet queue, and return how long after its due time a consumer has it."""
+    """Send a delayed message to the quiet queue, and return how long after its due time it is received."""
     due_s = time.time() + PROBE_DELAY_MS / 1000
     await cluster.ok("n1", "POST", "/v1/queues/quiet/messages", {"body": "probe", "at": timestamp(due_s)})
     received = await cluster.ok("n1", "POST", "/v1/queues/quiet/receive", {"wait_ms": 20_000, "lease_ms": 3_600_000})

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.holds [PART OF A NAME]`: how long each attack held the loops of a node, as a table."""
+"""`python -m benchmarks.holds [PART OF A NAME]` prints how long each attack blocks the event loops of a node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Filters that take long for a message, and messages for them."""
+"""Filters that are expensive to evaluate, and messages that trigger their worst case."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ PARTS = 15
 
 
 def filter_of(number: int) -> dict[str, Any]:
-    """A filter that looks through all texts again and again. Others have another number."""
+    """Return a filter that scans every string many times. Each `number` gives a different filter."""
     wildcards = [f"*{part}{'a' * 40}{number}*" for part in range(PARTS)]
     return {"text": [{"wildcard": each} for each in wildcards], "number": [{"exists": False}]}
 
 
 def text(size: int) -> str:
-    """A body of about so many bytes, in which such a filter finds nothing and has to look everywhere."""
+    """Return a body of about `size` bytes, which these filters must scan completely without finding a match."""
     return json.dumps({"text": ["a" * 1000] * (size // 1004)})

@@ -1,4 +1,4 @@
-"""A node whose event loops tell how long they were held: `async with Watched(directory) as node`."""
+"""A node that records how long its event loops are blocked: `async with Watched(directory) as node`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.api.keys import basic
 from tests.processes.nodes import Cluster
 
 SHARD_MS_MAX = 100.0
-"""How long a shard may serve nobody: a sixth of the silence after which its followers doubt it."""
+"""The longest acceptable stall of a shard: a sixth of the time after which followers start an election."""
 GATEWAY_MS_MAX = 50.0
-"""How long a gateway may: what a person does not notice."""
+"""The longest acceptable stall of a gateway, which is too short for a person to notice."""
 
 INSIDE = Path(__file__).parent / "inside"
 _LONGEST = struct.Struct("=d")
@@ -23,14 +23,14 @@ _LONGEST = struct.Struct("=d")
 
 @dataclass(frozen=True)
 class Holds:
-    """The longest time for which each of a node's loops served nobody, in milliseconds of processor time."""
+    """The longest stall of each of a node's event loops, in milliseconds of CPU time."""
 
     shard_ms: float
     gateway_ms: float
 
 
 class Watched(Cluster):
-    """A single node. Nobody else needs the machine: what is measured is processor time."""
+    """A single instrumented node. The machine need not be idle, because CPU time is measured."""
 
     def __init__(self, directory: Path, extra: tuple[str, ...] = ()) -> None:
         super().__init__(directory, 1, ("--request-timeout-ms", "120000", *extra))  # for a busy machine
@@ -45,7 +45,7 @@ class Watched(Cluster):
     async def __aenter__(self) -> Watched:
         await super().__aenter__()
         await self.http.close()
-        # An attacker opens as many connections as he likes, and is patient.
+        # An attacker has no connection limit and no timeout.
         self.http = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         return self
 
@@ -54,25 +54,25 @@ class Watched(Cluster):
         return next(iter(self.nodes.values())).url
 
     async def text(self, path: str) -> str:
-        """What is there in plain text."""
-        async with self.http.get(self.url + path) as answer:
-            return await answer.text()
+        """Fetch a path and return the response body as text."""
+        async with self.http.get(self.url + path) as response:
+            return await response.text()
 
     async def key(self, role: str, *patterns: str) -> str:
-        """Make a tenant's access key, and return its Authorization header. From then on every request needs one."""
+        """Create a tenant's access key and return its Authorization header. All later requests need a key."""
         admin = await self.ok("n1", "POST", "/v1/keys", {"roles": ["admin"]})
-        wish = {"roles": [role], "queues": patterns}
-        made = await self.ok("n1", "POST", "/v1/keys", wish, Authorization=basic(admin["id"], admin["secret"]))
+        params = {"roles": [role], "queues": patterns}
+        made = await self.ok("n1", "POST", "/v1/keys", params, Authorization=basic(admin["id"], admin["secret"]))
         return basic(made["id"], made["secret"])
 
     def begin(self) -> None:
-        """Forget what was measured until now."""
+        """Reset the measurements."""
         for path in self._files.iterdir():
             with path.open("r+b") as file:
                 file.write(bytes(_LONGEST.size))
 
     def longest(self) -> Holds:
-        """The longest holds since `begin`."""
+        """Return the longest stalls since `begin`."""
 
         def of(module: str) -> float:
             found = [_LONGEST.unpack(path.read_bytes())[0] for path in self._files.glob(f"{module}-*")]

@@ -1,4 +1,4 @@
-"""Measure real nodes at large sizes. They keep their data in the directory that TMPDIR names.
+"""Measure real nodes at large sizes. Their data is stored in the directory that TMPDIR names.
 
 python -m benchmarks.sizes                                  # all, with their defaults; 25 GB should be free
 python -m benchmarks.sizes store --gib 40
@@ -39,14 +39,14 @@ def main() -> None:
     options = vars(parser.parse_args())
     chosen = options.pop("program")
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # no node or mount is left behind
-    gc.disable()  # the client's own pauses would count as the cluster's
+    gc.disable()  # the client's GC pauses would be measured as cluster latency
     for name in [chosen] if chosen else PROGRAMS:
         print_line(f"==> {name}")
         try:
             uvloop.run(PROGRAMS[name].run(**options))
         except BenchError as error:
             raise SystemExit(str(error)) from None
-        print_line(f"load of the machine: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
+        print_line(f"load average: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
 
 
 if __name__ == "__main__":

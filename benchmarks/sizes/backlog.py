@@ -1,4 +1,4 @@
-"""Batches of 1 MiB beside a large backlog of which half was consumed, and on an empty cluster, in turns."""
+"""Compare batches of 1 MiB on a cluster with a large, half-consumed backlog and on an empty cluster."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from trimaran.cli.loadgen.load import Latency
 from trimaran.cli.terminal.output import print_line, print_table
 
 BATCH = 1_000
-"""Messages of 1 KiB in a measured send."""
-TURNS, BATCHES_IN_A_TURN = 20, 5
+"""The number of 1 KiB messages in a measured send."""
+TURNS, BATCHES_PER_TURN = 20, 5
 FILLING_BYTES, FILLING_CONNECTIONS = 120 * KIB, 16
-"""Large messages, many at a time: the quickest way to a large backlog."""
+"""Many concurrent large messages are the fastest way to build a large backlog."""
 
 
 async def fill(url: str, queue: str, gib: float) -> None:
-    """Create a queue, and send so much."""
+    """Create a queue and send `gib` GiB of messages to it."""
     flows = [await Flow.create(url, queue, FILLING_BYTES) for _ in range(FILLING_CONNECTIONS)]
     messages = iter(range(int(gib * GIB / FILLING_BYTES)))
 
@@ -36,7 +36,7 @@ async def _drain(flow: Flow) -> None:
 
 
 async def run(gib: float = 4.0, nodes: int = 3) -> None:
-    """Fill two queues side by side with `gib` in all, drain one, and measure."""
+    """Fill two queues concurrently with `gib` GiB in total, drain one, and measure."""
     async with started(nodes) as full:
         url = await leader_url(full)
         await asyncio.gather(*(fill(url, queue, gib / 2) for queue in ("stays", "drained")))
@@ -50,7 +50,7 @@ async def run(gib: float = 4.0, nodes: int = 3) -> None:
             for name in TURNS * list(clusters):
                 for what, work in (("send", flows[name].send), ("receive and ack", flows[name].consume)):
                     before_s = cpu_s(clusters[name])
-                    took_s[what, name] += [await work(BATCH) for _ in range(BATCHES_IN_A_TURN)]
+                    took_s[what, name] += [await work(BATCH) for _ in range(BATCHES_PER_TURN)]
                     used_s[what, name] += cpu_s(clusters[name]) - before_s
         rows = []
         for key, times in sorted(took_s.items()):
@@ -58,5 +58,5 @@ async def run(gib: float = 4.0, nodes: int = 3) -> None:
             figures = took.p50_ms, took.p99_ms, took.max_ms, 1000 * used_s[key] / len(times)
             rows.append((*key, *(f"{each:.1f}" for each in figures)))
         columns = ("p50 ms", "p99 ms", "max ms", "CPU ms")
-        print_table(("1 MiB", "beside", *columns), rows, numbers=columns)
+        print_table(("1 MiB", "backlog", *columns), rows, numbers=columns)
         print_line(await summary(full))

@@ -1,7 +1,7 @@
-"""Three disks of one size are filled by two queues, of which one is drained: no node may end, and both must drain.
+"""Fill three equal disks with two queues, then drain them. No node may exit, and both queues must drain.
 
-Needs root: each node gets a file system in a file. With odd seeds another program takes the last free byte, too,
-where the file system writes in place.
+This needs root, because each node gets a loop-mounted file system. With odd seeds, another file also takes the last
+free byte, if the file system writes in place.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from http import HTTPStatus
 from pathlib import Path
 
-from benchmarks.sizes.nodes import PatientCluster, summary
+from benchmarks.sizes.nodes import BenchCluster, summary
 from benchmarks.sizes.traffic import MIB, Flow, RefusedError
 from tests.chaos.disks import Disk
 from tests.chaos.tools import obstacle
@@ -27,7 +27,7 @@ BODY_BYTES = (5_000, 20_000, 60_000)
 BATCH_BYTES = (1, 20_000, 200_000, MIB)
 
 
-async def _is_taken(flow: Flow, messages: int = 1) -> bool:
+async def _is_accepted(flow: Flow, messages: int = 1) -> bool:
     try:
         await flow.send(messages)
     except RefusedError as error:
@@ -37,42 +37,44 @@ async def _is_taken(flow: Flow, messages: int = 1) -> bool:
     return True
 
 
-async def _fill(flow: Flow, chance: random.Random) -> None:
-    while await _is_taken(flow, min(1_000, 1 + chance.choice(BATCH_BYTES) // flow.body_bytes)):
+async def _fill(flow: Flow, rng: random.Random) -> None:
+    while await _is_accepted(flow, min(1_000, 1 + rng.choice(BATCH_BYTES) // flow.body_bytes)):
         pass
 
 
 async def _fill_and_drain(cluster: Cluster, disks: list[Disk], seed: int) -> str:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     processes = [node.children() for node in cluster.nodes.values()]
-    flows = [await Flow.create(cluster.nodes[name].url, name, chance.choice(BODY_BYTES)) for name in ("n1", "n2")]
-    await asyncio.gather(*(_fill(flow, chance) for flow in flows))
+    flows = [await Flow.create(cluster.nodes[name].url, name, rng.choice(BODY_BYTES)) for name in ("n1", "n2")]
+    await asyncio.gather(*(_fill(flow, rng) for flow in flows))
     drained = max(flows, key=lambda flow: flow.waiting * flow.body_bytes)
     await drained.drain(200)
     began_s = time.monotonic()
-    await eventually(lambda: _is_taken(drained), "sends are taken when one queue is drained")
+    await eventually(lambda: _is_accepted(drained), "sends are accepted when one queue is drained")
     refused_s = time.monotonic() - began_s
-    await asyncio.gather(*(_fill(flow, chance) for flow in flows))
+    await asyncio.gather(*(_fill(flow, rng) for flow in flows))
     if seed % 2 and writes_in_place(disks[0].place):
         for disk in disks:
-            with suppress(OSError):  # the node was quicker for some of it
+            with suppress(OSError):  # the node took some of the space first
                 disk.fill(0)
-    await asyncio.gather(*(flow.drain(chance.choice((50, 200))) for flow in flows))
-    await eventually(lambda: _is_taken(drained), "sends are taken when both are drained")
+    await asyncio.gather(*(flow.drain(rng.choice((50, 200))) for flow in flows))
+    await eventually(lambda: _is_accepted(drained), "sends are accepted when both are drained")
     await drained.drain()
     for disk in disks:
         disk.empty()
-    assert processes == [node.children() for node in cluster.nodes.values()], "a process has ended"
+    assert processes == [node.children() for node in cluster.nodes.values()], "a process has exited"
     sent_mib = sum(flow.acked * flow.body_bytes for flow in flows) / MIB
-    return f"{sent_mib:.0f} MiB drained; sends taken {refused_s:.1f} s after the first queue; {await summary(cluster)}"
+    return (
+        f"{sent_mib:.0f} MiB drained; sends accepted {refused_s:.1f} s after the first queue; {await summary(cluster)}"
+    )
 
 
 async def run(seeds: int = 20, first_seed: int = 0, disk_mib: int = 320, file_system: str = "ext4") -> None:
-    """Try one seed after the other on the same nodes."""
+    """Run the seeds one after another on the same nodes."""
     if (why := obstacle()) is not None:
         raise BenchError(why)
     with tempfile.TemporaryDirectory(prefix="trimaran-sizes-") as directory, ExitStack() as stack:
-        cluster, disks = PatientCluster(Path(directory)), []
+        cluster, disks = BenchCluster(Path(directory)), []
         for node in cluster.nodes.values():
             disks.append(Disk(node.directory, disk_mib * MIB, file_system))
             stack.callback(disks[-1].destroy)

@@ -1,4 +1,4 @@
-"""Thousands of consumers that wait: what they cost, and how soon one of them gets a message."""
+"""Measure the cost of thousands of waiting consumers, and how quickly one of them gets a new message."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from trimaran.cli.loadgen.load import Latency
 from trimaran.cli.terminal.output import print_line, print_table
 
 WAIT_S = 20
-DIALLED_AT_ONCE = 150
-"""Connections that are made, and seen to be accepted, before the next: a port's queue of them is short."""
+CONNECT_BATCH = 150
+"""The number of connections opened and confirmed at a time, because the listen backlog is short."""
 WAKE_UPS, WAKE_UPS_PER_S = 300, 20
 
 
 class Consumers:
-    """Long polls on a cluster, each made again when it ends."""
+    """Long polls on a cluster. Each is repeated as soon as it returns."""
 
     def __init__(self, cluster: Cluster, group: asyncio.TaskGroup) -> None:
         self.cluster, self._group = cluster, group
@@ -30,18 +30,18 @@ class Consumers:
         self.tasks: list[asyncio.Task[None]] = []
 
     async def start(self, polls: int, queues: int) -> None:
-        """Begin them one after the other, so that they end evenly."""
+        """Start the polls at a steady rate, so that their timeouts are evenly spread."""
         self._producers = [Flow(self._urls[each % 3], f"q{each}") for each in range(queues)]
         await asyncio.gather(*(flow.request("PUT", "", {}) for flow in self._producers))
         flows = [Flow(self._urls[each % 3], f"q{each % queues}") for each in range(polls)]
-        for first in range(0, polls, DIALLED_AT_ONCE):
-            connections = await asyncio.gather(*(flow.connect() for flow in flows[first : first + DIALLED_AT_ONCE]))
+        for first in range(0, polls, CONNECT_BATCH):
+            connections = await asyncio.gather(*(flow.connect() for flow in flows[first : first + CONNECT_BATCH]))
             await asyncio.gather(*(each.request("GET", "/healthz") for each in connections))
         async for each in paced(polls / WAIT_S, polls):
             self.tasks.append(self._group.create_task(self._poll(flows[each])))
 
     async def wake_up(self, number: int) -> float:
-        """Send a message, and return the seconds until a consumer had it."""
+        """Send a message and return the seconds until a consumer received it."""
         began_s = time.perf_counter()
         await self._producers[number % len(self._producers)].send()
         return await self._arrivals.get() - began_s
@@ -55,13 +55,13 @@ class Consumers:
 
 
 async def run(polls: int = 9_000, queues: int = 100) -> None:
-    """Compare a cluster with `polls` on `queues` to one with three polls."""
+    """Compare a cluster with `polls` long polls on `queues` queues to a cluster with three."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     async with started() as quiet, started() as crowded, asyncio.TaskGroup() as group:
         both = few, many = Consumers(quiet, group), Consumers(crowded, group)
         await asyncio.gather(few.start(3, 1), many.start(polls, queues))
-        await asyncio.sleep(WAIT_S)  # until each has come again, as it will for ever
+        await asyncio.sleep(WAIT_S)  # reach the steady state, in which every poll has been repeated
         before_s = {each: cpu_s(each.cluster) for each in both}
         await asyncio.sleep(WAIT_S)
         percent = {each: 100 * (cpu_s(each.cluster) - before_s[each]) / WAIT_S for each in both}

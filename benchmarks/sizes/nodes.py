@@ -1,4 +1,4 @@
-"""Clusters to measure, and what their processes use."""
+"""Clusters for benchmarks, and the resource use of their processes."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from tests.processes.nodes import Cluster
 from trimaran.cli.terminal.output import print_line
 
 
-class PatientCluster(Cluster):
-    """A cluster whose slow start is a figure, and no failure. If a measurement fails it shows the logs."""
+class BenchCluster(Cluster):
+    """A cluster with a long start timeout, so that slow starts can be measured. It prints the logs after a failure."""
 
     start_timeout_s = 180.0
 
@@ -29,17 +29,17 @@ class PatientCluster(Cluster):
 async def started(nodes: int = 3) -> AsyncIterator[Cluster]:
     """Start a cluster in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="trimaran-sizes-") as directory:
-        async with PatientCluster(Path(directory), nodes) as cluster:
+        async with BenchCluster(Path(directory), nodes) as cluster:
             yield cluster
 
 
 async def leader_url(cluster: Cluster) -> str:
-    """Find the leading node: clusters are compared through the same way in."""
+    """Return the leader's URL, so that every cluster is measured through its leader."""
     return cluster.nodes[await cluster.leader()].url
 
 
 def cpu_s(cluster: Cluster) -> float:
-    """Sum up the processor time of all shards and gateways."""
+    """Return the total CPU time of all shards and gateways."""
     stats = [Path(f"/proc/{pid}/stat").read_text() for node in cluster.nodes.values() for pid in node.children()]
     return sum(int(ticks) for stat in stats for ticks in stat.rpartition(")")[2].split()[11:13]) / os.sysconf(
         "SC_CLK_TCK"
@@ -47,11 +47,11 @@ def cpu_s(cluster: Cluster) -> float:
 
 
 async def greatest(cluster: Cluster, name: str) -> float:
-    """Return the greatest value that any node has for a metric."""
+    """Return the maximum value of a metric over all nodes."""
     return max([max(family(await metrics(node.url), name)) for node in cluster.nodes.values()])
 
 
 async def summary(cluster: Cluster) -> str:
-    """Describe files, memory and elections in a line."""
+    """Return one line with the disk use, memory use and term."""
     files, memory, term = [await greatest(cluster, name) for name in ("store_bytes", "process_resident_bytes", "term")]
     return f"{files / MIB:,.0f} MiB of files on a node, largest process {memory / MIB:.0f} MiB, term {term:.0f}"

@@ -1,6 +1,6 @@
-"""Batches of 1 MiB in one store with a half drained backlog, and in an empty one, in turns.
+"""Compare batches of 1 MiB in a store with a half-drained backlog and in an empty store.
 
-Without nodes and network it is filled as fast as the disk takes it, so this is the way to try the largest sizes.
+Without nodes and network, the store fills as fast as the disk allows. Use this for the largest sizes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.settings import QueueSettings
 
 BATCH = 1_000
-TURNS, BATCHES_IN_A_TURN = 20, 25
+TURNS, BATCHES_PER_TURN = 20, 25
 FILLING_BYTES, FILLING_BATCH = 64 * KIB, 16
 BYTES_MAX = 1024 * GIB
 
@@ -48,11 +48,11 @@ def _tick(store: DiskStore, operations: list[Operation], block: bytes = b"") -> 
 
 def _drain(store: DiskStore, queue: str) -> None:
     while True:
-        came = _tick(store, [Receive(queue, BATCH, 0, store.last_index)])
-        assert isinstance(came, Received)
-        if not came.deliveries:
+        received = _tick(store, [Receive(queue, BATCH, 0, store.last_index)])
+        assert isinstance(received, Received)
+        if not received.deliveries:
             return
-        _tick(store, [Ack(queue, [Claim(came.token, each.message_id, each.count) for each in came.deliveries])])
+        _tick(store, [Ack(queue, [Claim(received.token, each.message_id, each.count) for each in received.deliveries])])
 
 
 def _measure(stores: dict[str, DiskStore]) -> None:
@@ -60,7 +60,7 @@ def _measure(stores: dict[str, DiskStore]) -> None:
     took_s: dict[str, list[float]] = defaultdict(list)
     used_s: dict[str, list[float]] = defaultdict(list)
     for name in TURNS * list(stores):
-        for _ in range(BATCHES_IN_A_TURN):
+        for _ in range(BATCHES_PER_TURN):
             began_s, before_s = time.perf_counter(), time.thread_time()
             assert isinstance(_tick(stores[name], [Send("drained", BATCH)], block), Sent)
             took_s[name].append(time.perf_counter() - began_s)
@@ -72,11 +72,11 @@ def _measure(stores: dict[str, DiskStore]) -> None:
         figures = took.p50_ms, took.p99_ms, took.max_ms, 1000 * mean(used_s[name]), 1000 * max(used_s[name])
         rows.append((name, *(f"{each:.2f}" for each in figures)))
     columns = ("p50 ms", "p99 ms", "max ms", "CPU mean ms", "CPU max ms")
-    print_table(("1 MiB beside", *columns), rows, numbers=columns)
+    print_table(("backlog", *columns), rows, numbers=columns)
 
 
 async def run(gib: float = 4.0) -> None:
-    """Fill two queues in the same entries with `gib` in all, drain one, and measure."""
+    """Fill two queues, interleaved in the same entries, with `gib` GiB in total. Then drain one, and measure."""
     with tempfile.TemporaryDirectory(prefix="trimaran-sizes-") as directory:
 
         def opened(name: str) -> closing[DiskStore]:
@@ -89,12 +89,10 @@ async def run(gib: float = 4.0) -> None:
             block = encode_block([(os.urandom(FILLING_BYTES), b"")] * FILLING_BATCH)
             for _ in range(int(gib * GIB / (2 * len(block)))):
                 _tick(full, [Send(queue, FILLING_BATCH) for queue in queues], block)
-                await asyncio.sleep(0)  # so that Ctrl-C is heard
+                await asyncio.sleep(0)  # let the event loop handle Ctrl-C
             _drain(full, "drained")
             _measure({"empty": empty, f"{gib} GiB, half drained": full})
-            print_line(f"{full.used_bytes / GIB:.1f} GiB of files, {full.compacted_bytes / GIB:.1f} moved")
+            print_line(f"{full.used_bytes / GIB:.1f} GiB of files, {full.compacted_bytes / GIB:.1f} GiB compacted")
         began_s, before_s = time.perf_counter(), time.thread_time()
         with opened("full"):
-            print_line(
-                f"opened again in {time.perf_counter() - began_s:.2f} s, CPU {time.thread_time() - before_s:.2f} s"
-            )
+            print_line(f"reopened in {time.perf_counter() - began_s:.2f} s, CPU {time.thread_time() - before_s:.2f} s")

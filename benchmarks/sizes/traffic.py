@@ -1,4 +1,4 @@
-"""Paced, checked traffic of any length, and the nodes' metrics."""
+"""Rate-limited, verified traffic of any duration, and access to the nodes' metrics."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ NUMBER_BYTES = 8
 
 
 class RefusedError(BenchError):
-    """A request was answered with an error."""
+    """A request got an error response."""
 
     def __init__(self, path: str, status: int, content: bytes) -> None:
-        super().__init__(f"{path} was refused with {status}: {content[:300]!r}")
+        super().__init__(f"{path} failed with {status}: {content[:300]!r}")
         self.status = status
 
 
 class Flow:
-    """The only producer and consumer of a queue, one request at a time. Nothing is tried twice.
+    """The only producer and consumer of a queue. It makes one request at a time and never retries.
 
-    Bodies are numbered and must come in order, so the check takes no memory however many wait.
+    Bodies are numbered and must arrive in order, so the check needs constant memory whatever the backlog.
     """
 
     def __init__(self, url: str, queue: str, body_bytes: int = KIB) -> None:
@@ -62,22 +62,22 @@ class Flow:
     async def consume(self, messages: int = 1) -> float:
         """Receive, check and ack a batch, and return the seconds that it took. Raises `BenchError`."""
         began_s = time.perf_counter()
-        came = (await self.request("POST", "/receive", {"max": messages}))["messages"]
-        if not came or [each["body"] for each in came] != self._bodies(self.acked, len(came)):
-            raise BenchError(f"{self._path}: messages from number {self.acked} on are lost, doubled or damaged")
-        await self.request("POST", "/ack", {"receipts": [each["receipt"] for each in came]})
-        self.acked += len(came)
+        received = (await self.request("POST", "/receive", {"max": messages}))["messages"]
+        if not received or [each["body"] for each in received] != self._bodies(self.acked, len(received)):
+            raise BenchError(f"{self._path}: messages from number {self.acked} on are lost, duplicated or corrupted")
+        await self.request("POST", "/ack", {"receipts": [each["receipt"] for each in received]})
+        self.acked += len(received)
         return time.perf_counter() - began_s
 
     async def discard(self, messages: int) -> int:
-        """Receive and ack a batch, whoever has sent it, and return its size."""
-        came = (await self.request("POST", "/receive", {"max": messages}))["messages"]
-        if came:
-            await self.request("POST", "/ack", {"receipts": [each["receipt"] for each in came]})
-        return len(came)
+        """Receive and ack a batch without checking its content, and return its size."""
+        received = (await self.request("POST", "/receive", {"max": messages}))["messages"]
+        if received:
+            await self.request("POST", "/ack", {"receipts": [each["receipt"] for each in received]})
+        return len(received)
 
     async def drain(self, batch: int = 1_000) -> None:
-        """Consume all that waits."""
+        """Consume all remaining messages."""
         while self.waiting:
             await self.consume(batch)
 
@@ -96,18 +96,18 @@ class Flow:
         return [number.to_bytes(NUMBER_BYTES) + self._tail for number in range(first, first + messages)]
 
     async def request(self, method: str, action: str, document: Any) -> Any:
-        """Make any request of the queue, unchecked. Raises `RefusedError`."""
+        """Send any request to the queue, without tracking its messages. Raises `RefusedError`."""
         connection = await self.connect()
         path, content = self._path + action, msgspec.msgpack.encode(document)
-        answer = await connection.request(method, path, content, "application/msgpack")
+        response = await connection.request(method, path, content, "application/msgpack")
         self.requests += 1
-        if answer.status >= 300:
-            raise RefusedError(path, *answer)
-        return msgspec.msgpack.decode(answer.content)
+        if response.status >= 300:
+            raise RefusedError(path, *response)
+        return msgspec.msgpack.decode(response.content)
 
 
 async def paced(per_s: float, steps: int | None = None) -> AsyncIterator[int]:
-    """Count at a steady rate, without end unless `steps` is given. Steps that are late are made up for."""
+    """Yield step numbers at a steady rate, forever unless `steps` is given. Late steps are caught up."""
     began_s = time.monotonic()
     for step in count() if steps is None else range(steps):
         await asyncio.sleep(began_s + step / per_s - time.monotonic())
@@ -126,5 +126,5 @@ async def metrics(url: str) -> dict[str, float]:
 
 
 def family(found: dict[str, float], name: str) -> list[float]:
-    """Pick the values of one metric, whatever their labels."""
+    """Return all values of one metric, regardless of their labels."""
     return [value for key, value in found.items() if key.partition("{")[0] == name]

@@ -1,4 +1,4 @@
-"""A queue in which millions of messages wait, and an empty one, in turns: rates, memory, and the time of a restart."""
+"""Compare a queue with millions of messages to an empty queue: throughput, memory and restart time."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from trimaran.cli.terminal.output import print_line, print_table
 QUEUE = "waiting"
 TURNS = 9
 LOADS = ((1, 64, 1_920), (100, 8, 16_000))
-"""Batch, connections and messages of a turn."""
+"""The batch size, connections and messages per turn of each load."""
 
 
 async def _load(
     cluster: Cluster, work: Callable[[Flow, int], Awaitable[object]], load: tuple[int, int, int], body_bytes: int
 ) -> tuple[float, float]:
-    """Return the messages a second, and the nodes' processor time for each in µs."""
+    """Return the messages per second, and the nodes' CPU time per message in µs."""
     batch, connections, messages = load
     url, requests = await leader_url(cluster), iter(range(messages // batch))
 

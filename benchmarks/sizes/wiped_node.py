@@ -1,4 +1,4 @@
-"""A node of three loses its disk under load: how long until it is back, and what clients of the others notice."""
+"""Wipe one of three nodes under load, and measure its recovery time and the effect on clients of the others."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from trimaran.cli.loadgen.load import BenchError, Latency
 from trimaran.cli.terminal.output import print_line, print_table
 
 BODY_BYTES, BATCH = 15 * KIB, 32
-"""A stream waits for three answers for each batch: with smaller ones, that and not `mb_per_s` would set the pace."""
+"""Each batch takes three round trips. With smaller batches, latency would limit the rate instead of `mb_per_s`."""
 STREAMS = 16
 PROBES_PER_S = 50
-CALM_S = 20
-"""Time that is measured before, and after."""
-PATIENCE_S_PER_GIB = 60
+BASELINE_S = 20
+"""How long to measure before the wipe and after the recovery."""
+TIMEOUT_S_PER_GIB = 60
 
 
 async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
-    """Have `gib` wait, and `mb_per_s` come in and be consumed beside them."""
+    """Run with a backlog of `gib` GiB, while another `mb_per_s` MB/s is sent and consumed."""
     async with started() as cluster, asyncio.TaskGroup() as group:
         leader = cluster.nodes[await cluster.leader()]
         wiped = next(node for node in cluster.nodes.values() if node is not leader)
@@ -46,28 +46,28 @@ async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
                 await asyncio.sleep(1 / PROBES_PER_S)
 
         tasks = [group.create_task(each) for each in (probe(), *(stream(f"q{each}") for each in range(STREAMS)))]
-        await asyncio.sleep(CALM_S)
+        await asyncio.sleep(BASELINE_S)
         phase = "away"
         await asyncio.to_thread(wiped.kill)
         await asyncio.to_thread(wiped.wipe)
         wiped.start()
-        phase, began_s = "meanwhile", time.monotonic()
-        async for second in paced(1, int(PATIENCE_S_PER_GIB * (gib + 1))):
+        phase, began_s = "recovery", time.monotonic()
+        async for second in paced(1, int(TIMEOUT_S_PER_GIB * (gib + 1))):
             committed = (await metrics(leader.url))["commit_index"]
             status, _ = await cluster.call(wiped.name, "GET", "/readyz")
             found = await metrics(wiped.url) if status else {}
             if status == 200 and found["applied_index"] >= committed:
                 break
             if second % 20 == 19:
-                print_line(f"after {second + 1} s it has {found.get('store_bytes', 0) / GIB:.1f} GiB")
+                print_line(f"after {second + 1} s the node has {found.get('store_bytes', 0) / GIB:.1f} GiB")
         else:
-            raise BenchError("the node is not back")
+            raise BenchError("the node did not catch up in time")
         phase, back_s = "after", time.monotonic() - began_s
-        await asyncio.sleep(CALM_S)
+        await asyncio.sleep(BASELINE_S)
         for task in tasks:
             task.cancel()
         rows = []
-        for name, seconds in {"before": CALM_S, "meanwhile": back_s, "after": CALM_S}.items():
+        for name, seconds in {"before": BASELINE_S, "recovery": back_s, "after": BASELINE_S}.items():
             took = Latency.of(took_s[name])
             figures = seconds, sent_bytes[name] / seconds / 1e6, took.p50_ms, took.p99_ms, took.max_ms
             rows.append((name, *(f"{each:.1f}" for each in figures)))

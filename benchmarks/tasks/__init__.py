@@ -1,1 +1,1 @@
-"""The Python client and its workers beside Celery, dramatiq, taskiq and arq."""
+"""Compares the Python client and its workers with Celery, dramatiq, taskiq and arq."""

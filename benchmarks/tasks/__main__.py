@@ -1,11 +1,11 @@
-"""The Python client and its workers beside Celery, dramatiq, taskiq and arq: the same empty task on each, in turns.
+"""Compare the Python client and its workers with Celery, dramatiq, taskiq and arq, using the same empty task.
 
     make bench-tasks
     make bench-tasks TASKS="--only celery --rounds 1"
 
-One process sends, first one task after the other, then many at once. Then one worker process works off the backlog.
-Trimaran is three nodes that sync every write, and its own tasks keep their results. Redis is one server that writes
-nothing to disk, and keeps no results. Compare only what was measured in one run, while nothing else was running.
+One process sends tasks, first sequentially and then concurrently. One worker process then drains the backlog. Trimaran
+runs as three nodes that sync every write, and its own tasks store their results. Redis runs as one server that writes
+nothing to disk and stores no results. Compare only results from the same run on an otherwise idle machine.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ CONTENDERS = {
 
 
 class Figures(NamedTuple):
-    """What one load came to. `cpu_s` is that of the producer or the worker, without the broker's."""
+    """The result of one load. `cpu_s` covers the producer or the worker, and not the broker."""
 
     tasks: float
     seconds: float
@@ -72,7 +72,7 @@ class Figures(NamedTuple):
 
 
 async def start_broker(contender: Contender, folder: Path, stack: AsyncExitStack) -> str:
-    """Start an empty broker, which ends with the stack; returns where it is."""
+    """Start an empty broker that stops when the stack closes, and return its URL."""
     if contender.on_redis:
         redis, (port,) = Redis(folder), free_ports(1)
         stack.push_async_callback(redis.stop)
@@ -105,7 +105,7 @@ async def measure(contender: Contender, seconds: float) -> dict[str, Figures]:
 
 
 def row(name: str, rounds: list[dict[str, Figures]]) -> str:
-    """Make a row of the table from the medians of the rounds."""
+    """Format a table row from the medians of the rounds."""
     cells = [
         f"{median(each[load].tasks / each[load].seconds for each in rounds):,.0f}"
         f" ({median(1e6 * each[load].cpu_s / each[load].tasks for each in rounds):,.0f} µs)"
@@ -119,12 +119,12 @@ def main() -> None:
         prog="python -m benchmarks.tasks", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=2)
-    parser.add_argument("--seconds", type=float, default=1.5, help="of each load of sends; workers have twice as long")
-    parser.add_argument("--only", default="", help="only those with this in their names")
+    parser.add_argument("--seconds", type=float, default=1.5, help="duration of each send load; doubled for workers")
+    parser.add_argument("--only", default="", help="run only contenders whose name contains this text")
     options = parser.parse_args()
     names = [name for name in CONTENDERS if options.only.lower() in name.lower()]
     if not names:
-        parser.error(f"there are: {'; '.join(CONTENDERS)}")
+        parser.error(f"--only matches none of: {'; '.join(CONTENDERS)}")
     found: dict[str, list[dict[str, Figures]]] = defaultdict(list)
     for name in names * options.rounds:
         try:
@@ -132,7 +132,7 @@ def main() -> None:
         except Missing as error:
             raise SystemExit(f"{name}: {error}") from None
         print("==>", row(name, found[name][-1:]), file=sys.stderr)
-    print(f"Tasks a second, and the producer's or worker's CPU time for each, on {machine()}.\n")
+    print(f"Tasks per second, and the producer's or worker's CPU time per task, on {machine()}.\n")
     print(f"| | {' | '.join(LOADS.values())} |\n|---|{'--:|' * len(LOADS)}")
     print("\n".join(row(name, rounds) for name, rounds in found.items()))
 

@@ -17,7 +17,7 @@ BACKLOG = int(os.environ.get("BENCH_BACKLOG", "0"))
 TEXT = "x" * 100
 COROUTINES = 1000
 THREADS = 16
-"""Producers at once where a framework has no asyncio."""
+"""The number of concurrent producers for frameworks without asyncio."""
 
 _done = itertools.count(1)
 
@@ -32,7 +32,7 @@ class Watch:
         return time.monotonic() - self._began_s >= seconds
 
     def report(self, load: str, count: int) -> None:
-        """Write the figures where the benchmark waits for them."""
+        """Write the results to the file that the benchmark is waiting for."""
         draft = Path(f"{load}.draft")
         draft.write_text(f"{count} {time.monotonic() - self._began_s} {time.process_time() - self._cpu_s}")
         draft.rename(load)
@@ -42,7 +42,7 @@ _working: list[Watch] = []
 
 
 def count_task() -> None:
-    """Count a task. The time runs from the first one until the backlog is done, or for long enough."""
+    """Count a task. Timing runs from the first task until the backlog is drained or the time limit is reached."""
     done = next(_done)
     if done == 1:
         _working.append(Watch())
@@ -78,7 +78,7 @@ async def aproduce(send: Callable[[str], Awaitable[object]]) -> None:
         return count
 
     await send(TEXT)
-    await asyncio.gather(*(send(TEXT) for _ in range(COROUTINES)))  # fills the pool of connections
+    await asyncio.gather(*(send(TEXT) for _ in range(COROUTINES)))  # fills the connection pool
     for load, producers in (("alone", 1), ("together", COROUTINES)):
         watch = Watch()
         watch.report(load, sum(await asyncio.gather(*(keep_sending(watch) for _ in range(producers)))))

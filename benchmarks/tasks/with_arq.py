@@ -1,4 +1,4 @@
-"""arq, without its pause between polls, which would be all that is measured."""
+"""arq, with its poll delay disabled, because the delay would dominate the result."""
 
 import asyncio
 import sys

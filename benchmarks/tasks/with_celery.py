@@ -1,4 +1,4 @@
-"""Celery, which acks a task when it is done, as the others do."""
+"""Celery, configured to ack a task after it finishes, as the other frameworks do."""
 
 from celery import Celery
 

@@ -1,4 +1,4 @@
-"""taskiq. On Redis it uses streams: its other brokers there lose the tasks of a worker that dies."""
+"""taskiq. On Redis it uses streams, because its other Redis brokers lose the tasks of a crashed worker."""
 
 import asyncio
 

@@ -1,1 +1,1 @@
-"""Trimaran beside RabbitMQ, NATS JetStream and Redis Streams: the same work on each, in turns, on this machine."""
+"""Compares Trimaran with RabbitMQ, NATS JetStream and Redis Streams under the same loads on this machine."""

@@ -1,4 +1,4 @@
-"""The work that every system gets, and how it is measured."""
+"""The loads that run on every system, and their measurement."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ TAIL = os.urandom(1024 - 8)
 MESSAGES_MAX = 500_000
 SECONDS = 3.0
 WARM_SHARE = 0.2
-"""Such a part of a load's time passes before it is measured."""
+"""The warm-up before measuring starts, as a fraction of the load's duration."""
 
-LAST_S = 1.0
-"""Requests under way may take so long after the end; then only those are left that wait for messages."""
+DRAIN_S = 1.0
+"""How long in-flight requests get to finish after a load. Only receives that wait for messages take longer."""
 
 PACE_PER_S = 1000
 CONSUMERS = 4
-"""Connections that receive while others send at that pace."""
+"""The number of connections that receive during the fixed-rate load."""
 
 
 LOAD_S = 120.0
-"""A system that takes longer, with all that belongs to a load, is given up."""
+"""The timeout for one load, including its setup."""
 
 
 class Load(NamedTuple):
-    """A kind of work. `filled_with`: so many messages are put into a new queue before."""
+    """A workload. `filled_with` is the number of messages sent to the new queue before it starts."""
 
     name: str
     work: Literal["send", "receive", "pace"]
@@ -60,46 +60,46 @@ WARM_MESSAGES = 10_000
 
 
 class Figures(msgspec.Struct, frozen=True):
-    """Results of a load. Time is that of a send, of a receive with its ack, or from a send to its message's arrival."""
+    """The results of a load. Latency is that of a send, of a receive plus its ack, or from send to receipt."""
 
     per_s: float
     p50_ms: float
     p99_ms: float
     cpu_us: float
-    """What all servers together compute for a message."""
+    """The CPU time per message, summed over all servers."""
 
     written_bytes: float
-    """What all servers together write for a message."""
+    """The bytes written per message, summed over all servers."""
 
     client_cores: float
     other_cores: float
-    """What neither the servers nor this program used: a calm machine has next to none."""
+    """The cores used by anything but the servers and this program. This is near zero on an idle machine."""
 
 
 class Tally:
-    """What has been done so far. Workers go on until it is `over`, or `most` messages are through."""
+    """The progress of a load. Workers run until `is_over` is set or `max_messages` have been processed."""
 
-    def __init__(self, most: int) -> None:
-        self.most = most
+    def __init__(self, max_messages: int) -> None:
+        self.max_messages = max_messages
         self.is_over = False
         self.messages = 0
-        self.moved_s = time.perf_counter()
+        self.last_progress_s = time.perf_counter()
         self.took_s = array("d")
 
     @property
-    def goes_on(self) -> bool:
+    def is_running(self) -> bool:
         """Whether there is more to do."""
-        return not self.is_over and self.messages < self.most
+        return not self.is_over and self.messages < self.max_messages
 
     def add(self, messages: int, began_s: float, ended_s: float) -> None:
-        """Count messages that are through."""
+        """Record processed messages and their latency."""
         self.messages += messages
-        self.moved_s = ended_s
+        self.last_progress_s = ended_s
         self.took_s.append(ended_s - began_s)
 
 
 class Runner:
-    """Puts the loads on one system, one after the other."""
+    """Runs the loads on one system, one after another."""
 
     def __init__(self, system: System, scale: float) -> None:
         self._system = system
@@ -107,16 +107,16 @@ class Runner:
         self._waiting = 0
 
     async def warm_up(self) -> None:
-        """Have every server do what it does once: a gateway starts a process when the first large request comes."""
+        """Trigger one-time work on every server. For example, a gateway starts a process on its first large request."""
         async with asyncio.timeout(LOAD_S):
-            await self._system.renew_queue()
+            await self._system.recreate_queue()
             await self._fill(WARM_MESSAGES)
 
     async def run(self, load: Load) -> Figures:
-        """Do the work for its time, and measure the later part of it."""
+        """Run the load for its duration, and measure the part after the warm-up."""
         async with asyncio.timeout(LOAD_S):
             if load.has_new_queue:
-                await self._system.renew_queue()
+                await self._system.recreate_queue()
                 self._waiting = 0
             if load.filled_with:
                 await self._fill(int(load.filled_with * self._scale))
@@ -130,13 +130,13 @@ class Runner:
             connection.close()
         self._waiting += tally.messages
 
-    async def _run(self, load: Load, most: int) -> Figures:
+    async def _run(self, load: Load, max_messages: int) -> Figures:
         connections = [await self._system.connect(number) for number in range(load.connections)]
         consumers = [await self._system.connect(number) for number in range(CONSUMERS if load.work == "pace" else 0)]
-        tally = Tally(most)
+        tally = Tally(max_messages)
         tasks = [asyncio.create_task(work) for work in _workers(load, connections, consumers, tally)]
         try:
-            # A worker that ends has failed, or there is nothing left to do.
+            # A worker returns only if it has failed or no work is left.
             seconds = SECONDS * self._scale
             await asyncio.wait(tasks, timeout=WARM_SHARE * seconds, return_when=asyncio.FIRST_COMPLETED)
             meter = Meter(self._system, tally)
@@ -145,7 +145,7 @@ class Runner:
                 await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             figures = meter.read()
             tally.is_over = True
-            ended, _ = await asyncio.wait(tasks, timeout=LAST_S if tally.messages < most else 0)
+            ended, _ = await asyncio.wait(tasks, timeout=DRAIN_S if tally.messages < max_messages else 0)
             for task in ended:
                 task.result()
         finally:
@@ -159,7 +159,7 @@ class Runner:
 
 
 class Meter:
-    """Measures from the moment when it is made."""
+    """Measures from the time of its creation."""
 
     def __init__(self, system: System, tally: Tally) -> None:
         self._system, self._tally = system, tally
@@ -169,18 +169,18 @@ class Meter:
 
     @property
     def saw_any(self) -> bool:
-        """Whether anything is through since then."""
+        """Whether any message has been processed since the meter was created."""
         return len(self._tally.took_s) > self._samples
 
     def read(self) -> Figures:
-        """The figures since then."""
+        """Return the results since the meter was created."""
         servers, client_s, busy_s = self._now()
         used = servers.since(self._usage)
         passed_s = time.perf_counter() - self._began_s
         messages = max(1, self._tally.messages - self._messages)
         p50_s, p99_s = quantiles(self._tally.took_s[self._samples :] or self._tally.took_s, 0.5, 0.99)
         return Figures(
-            per_s=messages / max(1e-3, self._tally.moved_s - self._began_s),
+            per_s=messages / max(1e-3, self._tally.last_progress_s - self._began_s),
             p50_ms=p50_s * 1e3,
             p99_ms=p99_s * 1e3,
             cpu_us=used.cpu_s / messages * 1e6,
@@ -217,14 +217,14 @@ def _workers(
 
 
 async def _send(connection: Connection, batch: int, tally: Tally) -> None:
-    while tally.goes_on:
+    while tally.is_running:
         began_s = time.perf_counter()
         await connection.send([pack(STAMP, began_s) + TAIL] * batch)
         tally.add(batch, began_s, time.perf_counter())
 
 
 async def _receive(connection: Connection, batch: int, tally: Tally) -> None:
-    while tally.goes_on:
+    while tally.is_running:
         began_s = time.perf_counter()
         bodies = await connection.receive(batch)
         await connection.ack()
@@ -232,8 +232,8 @@ async def _receive(connection: Connection, batch: int, tally: Tally) -> None:
 
 
 async def _pace(connection: Connection, turn_s: float, load: Load, tally: Tally) -> None:
-    """Send whenever it is this connection's turn. A message that had to wait for the one before is late already."""
-    while tally.goes_on:
+    """Send at this connection's scheduled times. If the previous send delays one, the delay counts as latency."""
+    while tally.is_running:
         wait_s = turn_s - time.perf_counter()
         if wait_s > 0:
             await asyncio.sleep(wait_s)
@@ -243,7 +243,7 @@ async def _pace(connection: Connection, turn_s: float, load: Load, tally: Tally)
 
 
 async def _arrive(connection: Connection, tally: Tally) -> None:
-    while tally.goes_on:
+    while tally.is_running:
         bodies = await connection.receive(256)
         arrived_s = time.perf_counter()
         await connection.ack()

@@ -1,4 +1,4 @@
-"""NATS JetStream on three servers: a replicated stream that is a work queue, and syncs before it answers."""
+"""NATS JetStream on three servers, with a replicated work-queue stream that syncs before it responds."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from benchmarks.versus.system import Wire
 STREAM = {"name": "q", "subjects": ["q"], "retention": "workqueue", "storage": "file", "num_replicas": 3}
 CONSUMER = {"durable_name": "c", "ack_policy": "explicit", "max_ack_pending": 100_000, "ack_wait": 60 * 10**9}
 PULL_NS = 600 * 10**9
-"""How long a request for messages is good for: longer than any load."""
+"""The expiry of a pull request, which is longer than any load."""
 API_S = 1.0
 RETRY_S = 0.2
 
@@ -26,19 +26,19 @@ cluster {{ name: versus, listen: "127.0.0.1:{cluster_port}", routes: [{routes}] 
 
 
 class Connection(Wire):
-    """A connection by the text protocol of NATS."""
+    """A connection that uses the NATS text protocol."""
 
     def __init__(self) -> None:
         super().__init__()
         self._received = b""
         self._is_greeted = False
-        self._answers: list[bytes] = []
+        self._responses: list[bytes] = []
         self._messages: list[tuple[bytes, bytes]] = []
         self._pulled = 0
         self._receipts: list[bytes] = []
 
     async def greet(self) -> None:
-        """Introduce this client, and subscribe to answers (`a`) and to messages (`m`)."""
+        """Send CONNECT, and subscribe to responses (`a`) and messages (`m`)."""
         self._inbox = b"_INBOX.%d" % self.transport.get_extra_info("sockname")[1]
         self.transport.write(
             b'CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"protocol":1}\r\n'
@@ -46,41 +46,41 @@ class Connection(Wire):
         )
         await self.until(lambda: self._is_greeted)
 
-    async def ask(self, subject: str, question: object) -> dict[str, object]:
-        """Ask JetStream's API. An empty answer: nobody leads yet who could give one."""
-        self._answers.clear()
-        self._publish(f"$JS.API.{subject}".encode(), b"a", json.dumps(question).encode())
+    async def call(self, subject: str, request: object) -> dict[str, object]:
+        """Call the JetStream API. An empty result means that there is no leader yet."""
+        self._responses.clear()
+        self._publish(f"$JS.API.{subject}".encode(), b"a", json.dumps(request).encode())
         try:
             async with asyncio.timeout(API_S):
-                await self.until(lambda: bool(self._answers))
+                await self.until(lambda: bool(self._responses))
         except TimeoutError:
             return {}
-        return dict(json.loads(self._answers[0] or b"{}"))
+        return dict(json.loads(self._responses[0] or b"{}"))
 
-    async def insist(self, subject: str, question: object) -> None:
-        """Ask until what is asked for is there."""
+    async def create_with_retries(self, subject: str, request: object) -> None:
+        """Repeat a create request until it succeeds."""
         async with asyncio.timeout(READY_S):
             while True:
-                answer = await self.ask(subject, question)
-                if "config" in answer:
+                response = await self.call(subject, request)
+                if "config" in response:
                     return
                 await asyncio.sleep(RETRY_S)
 
     async def send(self, bodies: list[bytes]) -> None:
-        """Publish each, and wait for as many answers."""
-        self._answers.clear()
+        """Publish each body, and wait for all confirmations."""
+        self._responses.clear()
         self.transport.write(b"".join([b"PUB q %b.a %d\r\n%b\r\n" % (self._inbox, len(body), body) for body in bodies]))
-        await self.until(lambda: len(self._answers) >= len(bodies))
-        for answer in self._answers:
-            if b'"seq"' not in answer:
-                raise ConnectionError(f"a message was refused: {answer!r}")
+        await self.until(lambda: len(self._responses) >= len(bodies))
+        for response in self._responses:
+            if b'"seq"' not in response:
+                raise ConnectionError(f"a message was refused: {response!r}")
 
-    async def receive(self, most: int) -> list[bytes]:
-        """Pull; many are asked for before the last ones have come."""
-        if self._pulled <= most // 2:
-            self._pulled += most
-            wish = json.dumps({"batch": most, "expires": PULL_NS}).encode()
-            self._publish(b"$JS.API.CONSUMER.MSG.NEXT.q.c", b"m", wish)
+    async def receive(self, max_messages: int) -> list[bytes]:
+        """Pull messages. The next pull is sent before the previous one is exhausted."""
+        if self._pulled <= max_messages // 2:
+            self._pulled += max_messages
+            params = json.dumps({"batch": max_messages, "expires": PULL_NS}).encode()
+            self._publish(b"$JS.API.CONSUMER.MSG.NEXT.q.c", b"m", params)
         await self.until(lambda: bool(self._messages))
         messages, self._messages = self._messages, []
         self._pulled -= len(messages)
@@ -88,25 +88,25 @@ class Connection(Wire):
         return [body for _, body in messages]
 
     async def ack(self) -> None:
-        """Ack each, without an answer, as clients do by default."""
+        """Ack each message without waiting for a response, as clients do by default."""
         self.transport.write(b"".join([b"PUB %b 4\r\n+ACK\r\n" % receipt for receipt in self._receipts]))
 
     def data_received(self, data: bytes) -> None:
-        """Called by the loop."""
+        """Parse the received data."""
         received, at = self._received + data, 0
         while (end := received.find(b"\r\n", at)) >= 0:
             line = received[at:end]
             if line.startswith((b"MSG ", b"HMSG ")):
-                # MSG subject subscription [reply] size; HMSG has the size of headers before that of all.
+                # MSG subject subscription [reply] size. HMSG has the header size before the total size.
                 words = line.split(b" ")
                 first, at = end + 2, end + 4 + int(words[-1])
                 if len(received) < at:
                     at = end - len(line)
                     break
-                if words[0] == b"HMSG":  # only what went wrong has headers
-                    self._answers.append(b"")
+                if words[0] == b"HMSG":  # only errors have headers
+                    self._responses.append(b"")
                 elif words[2] == b"1":
-                    self._answers.append(received[first : at - 2])
+                    self._responses.append(received[first : at - 2])
                 else:
                     self._messages.append((words[3], received[first : at - 2]))
                 continue
@@ -120,15 +120,15 @@ class Connection(Wire):
         self._received = received[at:]
         self.arrived()
 
-    def _publish(self, subject: bytes, answer_to: bytes, content: bytes) -> None:
-        self.transport.write(b"PUB %b %b.%b %d\r\n%b\r\n" % (subject, self._inbox, answer_to, len(content), content))
+    def _publish(self, subject: bytes, reply_to: bytes, content: bytes) -> None:
+        self.transport.write(b"PUB %b %b.%b %d\r\n%b\r\n" % (subject, self._inbox, reply_to, len(content), content))
 
 
 class Nats(Servers):
-    """The servers."""
+    """The three NATS servers."""
 
     async def start(self) -> str:
-        """Start them. They take a while to agree who leads."""
+        """Start the servers. They may not have elected a leader yet when this returns."""
         program = packages.python() / "bin" / "nats-server"
         ports = free_ports(6)
         self.ports = ports[:3]
@@ -145,16 +145,16 @@ class Nats(Servers):
         version = await output(program, "--version")
         return f"NATS {version.rpartition('v')[2].strip()}"
 
-    async def renew_queue(self) -> None:
-        """Delete the stream and make it, with its consumer."""
+    async def recreate_queue(self) -> None:
+        """Delete and recreate the stream and its consumer."""
         connection = await self.connect(0)
-        await connection.ask("STREAM.DELETE.q", {})
-        await connection.insist("STREAM.CREATE.q", STREAM)
-        await connection.insist("CONSUMER.DURABLE.CREATE.q.c", {"stream_name": "q", "config": CONSUMER})
+        await connection.call("STREAM.DELETE.q", {})
+        await connection.create_with_retries("STREAM.CREATE.q", STREAM)
+        await connection.create_with_retries("CONSUMER.DURABLE.CREATE.q.c", {"stream_name": "q", "config": CONSUMER})
         connection.close()
 
     async def connect(self, number: int) -> Connection:
-        """Connect to the servers in turns."""
+        """Connect to the servers in round-robin order."""
         connection = await Connection.open(self.ports[number % 3])
         await connection.greet()
         return connection

@@ -1,6 +1,6 @@
-"""The peers' programs, taken out of their packages into a folder of our own.
+"""Unpacks the other systems from their packages into a private directory.
 
-Nothing is installed on the machine: Debian's packages would start servers, and stay.
+Nothing is installed on the machine, because Debian's packages would start servers and remain afterwards.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ INSTALL_S = 300
 
 
 def debian(package: str) -> Path:
-    """The folder in which a package of Debian lies with all that it needs and the machine has not.
+    """Return the directory into which a Debian package and its missing dependencies are unpacked.
 
     Raises `Missing`.
     """
@@ -27,14 +27,14 @@ def debian(package: str) -> Path:
     if root.exists():
         return root
     if shutil.which("apt-get") is None:
-        raise Missing(f"{package} comes as a package of Debian, and there is no apt-get here")
+        raise Missing(f"{package} is a Debian package, and apt-get is not available")
     archives, unpacked = HOME / f"{package}.archives", HOME / f"{package}.unpacked"
     (archives / "partial").mkdir(parents=True, exist_ok=True)
     get = ("apt-get", "--quiet", "--option", "DPkg::Lock::Timeout=60")
     try:
         _run(*get, "update")
         _run(
-            # Of what is installed already, the package itself is downloaded again.
+            # `--reinstall` downloads the package itself even if it is already installed.
             *(*get, "install", "--yes", "--no-install-recommends", "--download-only", "--reinstall"),
             *("--option", f"Dir::Cache::archives={archives}", package),
         )
@@ -48,7 +48,7 @@ def debian(package: str) -> Path:
 
 
 def python(requirements: Path = PYTHON) -> Path:
-    """The folder with what comes from PyPI. Raises `Missing`."""
+    """Return the directory with the PyPI packages in `requirements`. Raises `Missing`."""
     root, unpacked = HOME / f"python-{requirements.stem}", HOME / f"python-{requirements.stem}.unpacked"
     if root.exists():
         return root

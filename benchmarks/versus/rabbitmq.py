@@ -23,7 +23,7 @@ cluster_formation.classic_config.nodes.2 = {own}
 METHOD, HEADER, BODY = 1, 2, 3
 FRAME_END = b"\xce"
 Method = tuple[int, int]
-"""Numbers of a method's class and of the method in AMQP 0-9-1."""
+"""The class ID and method ID of an AMQP 0-9-1 method."""
 
 START, START_OK, TUNE, TUNE_OK, OPEN, OPEN_OK = (10, 10), (10, 11), (10, 30), (10, 31), (10, 40), (10, 41)
 CHANNEL_OPEN, CHANNEL_OPEN_OK = (20, 10), (20, 11)
@@ -58,16 +58,16 @@ QUORUM = long(
 )
 PUBLISH_TO_QUEUE = call(PUBLISH, pack(">H", 0) + short(b"") + short(b"q") + b"\0")
 PERSISTENT = (1 << 12, 2)
-"""The flag that a message has a delivery mode, and the one that keeps it on disk."""
+"""The property flag for the delivery mode, and the mode that makes a message persistent."""
 
 
 class Connection(Wire):
-    """A connection with one channel, by AMQP 0-9-1."""
+    """An AMQP 0-9-1 connection with one channel."""
 
     def __init__(self) -> None:
         super().__init__()
         self._received = b""
-        self._answered: Method | None = None
+        self._responded: Method | None = None
         self._sent = 0
         self._unconfirmed: set[int] = set()
         self._messages: list[bytes] = []
@@ -75,21 +75,21 @@ class Connection(Wire):
         self._consumes = False
 
     async def greet(self) -> None:
-        """Log in, open a channel, and have what is published confirmed."""
-        await self._ask(b"AMQP\0\0\x09\1", START)
-        await self._ask(
+        """Log in, open a channel, and enable publisher confirms."""
+        await self._request(b"AMQP\0\0\x09\1", START)
+        await self._request(
             call(START_OK, long(b"") + short(b"PLAIN") + long(b"\0guest\0guest") + short(b"en_US"), 0), TUNE
         )
         self.transport.write(call(TUNE_OK, pack(">HIH", 1, 2**17, 0), 0))
-        await self._ask(call(OPEN, short(b"/") + short(b"") + b"\0", 0), OPEN_OK)
-        await self._ask(call(CHANNEL_OPEN, short(b"")), CHANNEL_OPEN_OK)
-        await self._ask(call(CONFIRM, b"\0"), CONFIRM_OK)
+        await self._request(call(OPEN, short(b"/") + short(b"") + b"\0", 0), OPEN_OK)
+        await self._request(call(CHANNEL_OPEN, short(b"")), CHANNEL_OPEN_OK)
+        await self._request(call(CONFIRM, b"\0"), CONFIRM_OK)
 
-    async def renew_queue(self) -> None:
-        """Delete the queue and make it."""
-        await self._ask(call(QUEUE_DELETE, pack(">H", 0) + short(b"q") + b"\0"), QUEUE_DELETE_OK)
+    async def recreate_queue(self) -> None:
+        """Delete and recreate the queue."""
+        await self._request(call(QUEUE_DELETE, pack(">H", 0) + short(b"q") + b"\0"), QUEUE_DELETE_OK)
         durable = b"\2"
-        await self._ask(call(QUEUE_DECLARE, pack(">H", 0) + short(b"q") + durable + QUORUM), QUEUE_DECLARE_OK)
+        await self._request(call(QUEUE_DECLARE, pack(">H", 0) + short(b"q") + durable + QUORUM), QUEUE_DECLARE_OK)
 
     async def send(self, bodies: list[bytes]) -> None:
         """Publish each, and wait until all are confirmed."""
@@ -107,37 +107,41 @@ class Connection(Wire):
         )
         await self.until(lambda: not self._unconfirmed)
 
-    async def receive(self, most: int) -> list[bytes]:
-        """Wait for what the queue pushes: so much, at most, that more is on its way when these have come."""
+    async def receive(self, max_messages: int) -> list[bytes]:
+        """Wait for pushed messages. For batches, the prefetch is twice the batch size, so the next is already in
+        flight.
+        """
         if not self._consumes:
             self._consumes = True
-            await self._ask(call(QOS, pack(">IHB", 0, most if most == 1 else 2 * most, 0)), QOS_OK)
-            await self._ask(call(CONSUME, pack(">H", 0) + short(b"q") + short(b"") + b"\0" + long(b"")), CONSUME_OK)
+            await self._request(
+                call(QOS, pack(">IHB", 0, max_messages if max_messages == 1 else 2 * max_messages, 0)), QOS_OK
+            )
+            await self._request(call(CONSUME, pack(">H", 0) + short(b"q") + short(b"") + b"\0" + long(b"")), CONSUME_OK)
         await self.until(lambda: bool(self._messages))
         messages, self._messages = self._messages, []
         self._ackable = self._last_tag
         return messages
 
     async def ack(self) -> None:
-        """Ack all up to the last one. There is no answer to that."""
+        """Ack all messages up to the last one received. The server does not respond."""
         self.transport.write(call(ACK, pack(">QB", self._ackable, 1)))
 
     def data_received(self, data: bytes) -> None:
-        """Called by the loop."""
+        """Parse the received frames."""
         received, at = self._received + data, 0
         while len(received) >= at + 8:
             kind, _, size = unpack_from(">BHI", received, at)
             if len(received) < at + size + 8:
                 break
             if kind == METHOD:
-                self._understand(received, at + 7)
+                self._handle_method(received, at + 7)
             elif kind == BODY:
                 self._messages.append(received[at + 7 : at + 7 + size])
             at += size + 8
         self._received = received[at:]
         self.arrived()
 
-    def _understand(self, received: bytes, at: int) -> None:
+    def _handle_method(self, received: bytes, at: int) -> None:
         method = unpack_from(">HH", received, at)
         if method == DELIVER:
             (self._last_tag,) = unpack_from(">Q", received, at + 5 + received[at + 4])
@@ -147,25 +151,25 @@ class Connection(Wire):
                 self._unconfirmed = {sent for sent in self._unconfirmed if sent > tag}
             else:
                 self._unconfirmed.discard(tag)
-        elif method in ANSWERS:
-            self._answered = method
+        elif method in RESPONSES:
+            self._responded = method
         else:
             self.fail(f"RabbitMQ called {method}: {received[at + 4 : at + 200]!r}")
 
-    async def _ask(self, question: bytes, answer: Method) -> None:
-        self._answered = None
-        self.transport.write(question)
-        await self.until(lambda: self._answered == answer)
+    async def _request(self, request: bytes, response: Method) -> None:
+        self._responded = None
+        self.transport.write(request)
+        await self.until(lambda: self._responded == response)
 
 
-ANSWERS = {START, TUNE, OPEN_OK, CHANNEL_OPEN_OK, CONFIRM_OK, QUEUE_DECLARE_OK, QUEUE_DELETE_OK, QOS_OK, CONSUME_OK}
+RESPONSES = {START, TUNE, OPEN_OK, CHANNEL_OPEN_OK, CONFIRM_OK, QUEUE_DECLARE_OK, QUEUE_DELETE_OK, QOS_OK, CONSUME_OK}
 
 
 class RabbitMQ(Servers):
-    """The nodes, and the daemon by which they find each other."""
+    """The three RabbitMQ nodes, and the epmd daemon through which they find each other."""
 
     async def start(self) -> str:
-        """Start them, and wait until they are one cluster."""
+        """Start the nodes and wait until they form a cluster."""
         root = packages.debian("rabbitmq-server")
         home = root / "usr" / "lib" / "rabbitmq"
         _make_erlang_movable(root)
@@ -184,14 +188,14 @@ class RabbitMQ(Servers):
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": ON_LOOPBACK,
             "RABBITMQ_CTL_ERL_ARGS": ON_LOOPBACK,
-            "RUNNING_UNDER_SYSTEMD": "1",  # so that the script becomes the node
+            "RUNNING_UNDER_SYSTEMD": "1",  # makes the script exec the node
         }
         self.launch("epmd", root / "usr" / "bin" / "epmd", environment=environment)
         await self.wait_for_port(daemon_port)
         for number, port in enumerate(self.ports):
             settings = self._settings(number, free_ports(1)[0])
             self.launch(f"r{number}", home / "bin" / "rabbitmq-server", environment=environment | settings)
-            if number == 0:  # the others would only wait for it, and ask
+            if number == 0:  # the other nodes would only poll for it
                 await self.wait_for_port(port)
         for port in self.ports:
             await self.wait_for_port(port)
@@ -201,7 +205,7 @@ class RabbitMQ(Servers):
         return f"RabbitMQ {release.name.rpartition('-')[2]}"
 
     def _settings(self, number: int, port_for_nodes: int) -> dict[str, str]:
-        """Write a node's configuration. Returns what is told by its environment."""
+        """Write a node's configuration file, and return its environment variables."""
         own = self.folder / f"r{number}"
         (own / "log").mkdir(parents=True)
         joins = JOINS_FIRST.format(first=NODES[0], own=NODES[number]) if number else ""
@@ -217,20 +221,20 @@ class RabbitMQ(Servers):
             "RABBITMQ_PID_FILE": str(own / "pid"),
         }
 
-    async def renew_queue(self) -> None:
-        """Delete the queue and make it."""
+    async def recreate_queue(self) -> None:
+        """Delete and recreate the queue."""
         connection = await self.connect(0)
-        await connection.renew_queue()
+        await connection.recreate_queue()
         connection.close()
 
     async def connect(self, number: int) -> Connection:
-        """Connect to the nodes in turns."""
+        """Connect to the nodes in round-robin order."""
         connection = await Connection.open(self.ports[number % 3])
         await connection.greet()
         return connection
 
 
 def _make_erlang_movable(root: Path) -> None:
-    """Tell Erlang's start script where Erlang lies now."""
+    """Point Erlang's start script at the unpacked directory."""
     for script in root.glob("usr/lib/erlang/**/bin/erl"):
         script.write_text(script.read_text().replace("ROOTDIR=/usr/lib/erlang", f"ROOTDIR={root}/usr/lib/erlang"))

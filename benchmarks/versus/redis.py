@@ -1,6 +1,6 @@
-"""Redis Streams: a primary and two replicas, all of which sync every write before they answer.
+"""Redis Streams with a primary and two replicas, all of which sync every write before they respond.
 
-`WAIT 1` after a send is what makes the promise the same: the message is then on the disks of two of three.
+`WAIT 1` after a send gives the same guarantee as the other systems: the message is on two of the three disks.
 """
 
 from __future__ import annotations
@@ -23,51 +23,51 @@ def command(*words: bytes) -> bytes:
 
 
 class Connection(Wire):
-    """A connection by Redis' own protocol, whose answers `hiredis` reads."""
+    """A connection that uses the Redis protocol, with responses parsed by `hiredis`."""
 
     def __init__(self) -> None:
         super().__init__()
         self._reader = importlib.import_module("hiredis").Reader()
-        self._answers: list[Any] = []
+        self._responses: list[Any] = []
         self._ids: list[bytes] = []
 
-    async def ask(self, *commands: bytes) -> list[Any]:
-        """Have commands carried out."""
-        self._answers = []
+    async def call(self, *commands: bytes) -> list[Any]:
+        """Send the commands in a pipeline and return their responses."""
+        self._responses = []
         self.transport.write(b"".join(commands))
-        await self.until(lambda: len(self._answers) >= len(commands))
-        return self._answers
+        await self.until(lambda: len(self._responses) >= len(commands))
+        return self._responses
 
     async def send(self, bodies: list[bytes]) -> None:
         """Add each to the stream, and wait once for a replica to have them."""
         added = [command(b"XADD", b"q", b"*", b"b", body) for body in bodies]
-        replicas = (await self.ask(*added, command(b"WAIT", b"1", b"0")))[-1]
+        replicas = (await self.call(*added, command(b"WAIT", b"1", b"0")))[-1]
         assert replicas >= 1, replicas
 
-    async def receive(self, most: int) -> list[bytes]:
+    async def receive(self, max_messages: int) -> list[bytes]:
         """Read as one of the consumers of the group."""
         name = b"c%d" % id(self)
-        wish = (b"COUNT", b"%d" % most, b"BLOCK", b"0", b"STREAMS", b"q", b">")
-        [[[_, entries]]] = await self.ask(command(b"XREADGROUP", b"GROUP", b"g", name, *wish))
+        params = (b"COUNT", b"%d" % max_messages, b"BLOCK", b"0", b"STREAMS", b"q", b">")
+        [[[_, entries]]] = await self.call(command(b"XREADGROUP", b"GROUP", b"g", name, *params))
         self._ids = [entry[0] for entry in entries]
         return [entry[1][1] for entry in entries]
 
     async def ack(self) -> None:
-        """Ack, and delete from the stream, which would keep them."""
-        await self.ask(command(b"XACK", b"q", b"g", *self._ids), command(b"XDEL", b"q", *self._ids))
+        """Ack the messages and delete them, because the stream would otherwise keep them."""
+        await self.call(command(b"XACK", b"q", b"g", *self._ids), command(b"XDEL", b"q", *self._ids))
 
     def data_received(self, data: bytes) -> None:
-        """Called by the loop."""
+        """Parse the received responses."""
         self._reader.feed(data)
-        while (answer := self._reader.gets()) is not False:
-            if isinstance(answer, Exception):
-                self.fail(str(answer))
-            self._answers.append(answer)
+        while (response := self._reader.gets()) is not False:
+            if isinstance(response, Exception):
+                self.fail(str(response))
+            self._responses.append(response)
         self.arrived()
 
 
 class Redis(Servers):
-    """The servers."""
+    """The three Redis servers."""
 
     async def start(self) -> str:
         """Start the primary, then its replicas, and wait until they follow it."""
@@ -79,8 +79,8 @@ class Redis(Servers):
         for port in self.ports:
             await self.start_server(port, *(() if port == primary else ("--replicaof", f"127.0.0.1 {primary}")))
         connection = await self.connect(0)
-        await connection.ask(command(b"SET", b"ready", b"1"), command(b"WAIT", b"2", b"0"))
-        [about] = await connection.ask(command(b"INFO", b"server"))
+        await connection.call(command(b"SET", b"ready", b"1"), command(b"WAIT", b"2", b"0"))
+        [about] = await connection.call(command(b"INFO", b"server"))
         connection.close()
         return f"Redis {dict(line.split(':', 1) for line in about.decode().split() if ':' in line)['redis_version']}"
 
@@ -97,10 +97,10 @@ class Redis(Servers):
         )
         await self.wait_for_port(port)
 
-    async def renew_queue(self) -> None:
-        """Delete the stream and make it, with its group of consumers."""
+    async def recreate_queue(self) -> None:
+        """Delete and recreate the stream and its consumer group."""
         connection = await self.connect(0)
-        await connection.ask(
+        await connection.call(
             command(b"DEL", b"q"),
             command(b"XGROUP", b"CREATE", b"q", b"g", b"0", b"MKSTREAM"),
             command(b"WAIT", b"2", b"0"),
@@ -108,5 +108,5 @@ class Redis(Servers):
         connection.close()
 
     async def connect(self, number: int) -> Connection:
-        """Connect to the primary, which alone takes writes."""
+        """Connect to the primary, the only server that accepts writes."""
         return await Connection.open(self.ports[0])

@@ -1,4 +1,4 @@
-"""The figures as a part of a page: tables, and a drawing beside it."""
+"""Formats the results as tables and a chart for a documentation page."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from benchmarks.versus.loads import Figures, Load
 
 BEGIN, END = "<!-- measured by make bench-versus: begin -->\n", "<!-- end -->\n"
 Found = dict[str, dict[str, list[Figures]]]
-"""Figures by system and load, one of each round."""
+"""The results by system and load, one per round."""
 
 CLIENT_CORES = 0.85
-"""The client computes on one core: above that it is what limits a system."""
+"""The client is single-threaded. Above this CPU use, the client is the bottleneck."""
 
 AT_LEAST = "≥"
 OURS, THEIRS, TEXT = "#1098ad", "#adb5bd", "#868e96"
-"""Colours that can be read on white and on black."""
+"""Colours that are readable on both white and black backgrounds."""
 
 COLUMN, BAR, TITLE, NAME, VALUE = 420, 16, 30, 76, 96
 
 
 def around(page: Path) -> tuple[str, str]:
-    """What stands before and after the measured part of a page. Ends the program if it has none."""
+    """Return the text before and after a page's generated section. Exit if the page has none."""
     before, _, rest = page.read_text().partition(BEGIN)
     _, end, after = rest.partition(END)
     if not end:
@@ -34,7 +34,7 @@ def around(page: Path) -> tuple[str, str]:
 
 
 def write_into(page: Path, text: str, drawing: str) -> None:
-    """Replace the measured part of a page, and the drawing that lies beside it under the same name."""
+    """Replace the generated section of a page, and the SVG chart of the same name next to it."""
     before, after = around(page)
     picture = f"![Bar chart of the throughput and latency below]({page.stem}.svg)"
     page.write_text(f"{before}{BEGIN}\n{picture}\n\n{text}\n{END}{after}")
@@ -42,13 +42,13 @@ def write_into(page: Path, text: str, drawing: str) -> None:
 
 
 def brief(value: float) -> str:
-    """Three digits tell all that is repeatable."""
+    """Format a value with three significant digits, which is as precise as the results are repeatable."""
     digits = max(0, len(str(int(value))) - 3)
     return f"{round(value, -digits):,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def tables(found: Found, loads: Iterable[Load]) -> str:
-    """What each makes, how Trimaran compares, and what a message costs."""
+    """Return the tables of throughput, Trimaran's relative speed, and cost per message."""
     ours, *peers = found
     loads = list(loads)
     rates = _table(("Messages per second", *found), loads, found, _rate)
@@ -65,7 +65,7 @@ def tables(found: Found, loads: Iterable[Load]) -> str:
             "Median ratio of paired rounds. Above 1, Trimaran is faster, also in the last row.",
         ]
     parts += [
-        # Of a single connection one would see what the servers do at rest.
+        # With a single connection, the servers' idle work would dominate the cost.
         _table(
             ("CPU time and disk writes per message", *found),
             [load for load in loads if load.connections > 1],
@@ -105,12 +105,12 @@ def _cost(_: Load, rounds: list[Figures]) -> str:
 
 
 def _short(system: str) -> str:
-    """Return its name without the version."""
+    """Return the system's name without its version."""
     return system.partition(" ")[0]
 
 
 def drawing(found: Found, loads: Iterable[Load]) -> str:
-    """Bars for each load, in two columns, as SVG. A thin line shows the range."""
+    """Return an SVG bar chart of each load, in two columns. A thin line shows the range."""
     loads = list(loads)
     height = TITLE + BAR * len(found)
     parts = []
@@ -154,7 +154,7 @@ def _spread(values: list[float]) -> tuple[float, float, float]:
 
 
 def machine() -> str:
-    """The processor, and how many of its cores there are."""
+    """Describe the CPU model and the number of cores."""
     with open("/proc/cpuinfo") as file:
         models = [line.partition(":")[2].strip() for line in file if line.startswith("model name")]
     return f"{os.cpu_count()} cores ({models[0] if models else 'unknown'})"

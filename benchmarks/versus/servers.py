@@ -1,4 +1,4 @@
-"""Server processes of a system: started, measured and ended by their ids."""
+"""Starts, measures and stops the server processes of a system."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ READY_S = 60.0
 POLL_S = 0.05
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 KERNEL = 0
-"""The session of the kernel's own threads."""
+"""The session ID of kernel threads."""
 
 
 class Missing(Exception):
-    """A system cannot run on this machine; the message says why."""
+    """A system cannot run on this machine. The message gives the reason."""
 
 
 class Servers:
-    """The processes of one system. Each leads a session of its own, to which whatever it starts belongs."""
+    """The processes of one system. Each is a session leader, and its children belong to its session."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -33,7 +33,7 @@ class Servers:
 
     @property
     def sessions(self) -> list[int]:
-        """Ids of the sessions."""
+        """The session IDs of the processes."""
         return [process.pid for process in self._started]
 
     def launch(self, name: str, *argv: str | Path, environment: Mapping[str, str] | None = None) -> None:
@@ -54,12 +54,12 @@ class Servers:
             )
 
     async def wait_for_port(self, port: int) -> None:
-        """Wait until somebody listens. Raises `Missing` when a server has ended or it takes too long."""
+        """Wait until the port accepts connections. Raises `Missing` if a server exits, or `TimeoutError`."""
         async with asyncio.timeout(READY_S):
             while True:
                 for process in self._started:
                     if process.poll() is not None:
-                        raise Missing(f"{process.args!r} has ended: {self._last_words()}")
+                        raise Missing(f"{process.args!r} has exited: {self._log_tail()}")
                 try:
                     _, writer = await asyncio.open_connection("127.0.0.1", port)
                 except OSError:
@@ -69,31 +69,31 @@ class Servers:
                     return
 
     async def wait_for_file(self, name: str) -> str:
-        """Wait until a process has left a file in the folder, and read it. Raises `Missing` if all end without."""
+        """Wait for a process to write a file in the folder, and read it. Raises `Missing` if all exit first."""
         async with asyncio.timeout(READY_S):
             while True:
-                have_ended = all(process.poll() is not None for process in self._started)
+                have_exited = all(process.poll() is not None for process in self._started)
                 if (self.folder / name).exists():
                     return (self.folder / name).read_text()
-                if have_ended:
-                    raise Missing(f"it has ended too soon: {self._last_words()}")
+                if have_exited:
+                    raise Missing(f"the program exited too early: {self._log_tail()}")
                 await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
-        """End all at once: nobody needs their data any more."""
+        """Kill all processes. Their data is no longer needed."""
         for process in self._started:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
         self._started.clear()
 
-    def _last_words(self) -> str:
+    def _log_tail(self) -> str:
         lines = [line for log in self.folder.glob("*.log") for line in log.read_text(errors="replace").splitlines()]
         return " / ".join(lines[-3:])
 
 
 async def output(*argv: str | Path, environment: Mapping[str, str] | None = None) -> str:
-    """Run a short program. Returns what it prints; raises `Missing` when it fails."""
+    """Run a short program and return its output. Raises `Missing` if it fails."""
     process = await asyncio.create_subprocess_exec(
         *argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env={**os.environ, **(environment or {})}
     )
@@ -104,18 +104,18 @@ async def output(*argv: str | Path, environment: Mapping[str, str] | None = None
 
 
 class Usage(NamedTuple):
-    """What processes have used since they began."""
+    """The resources that processes have used since they started."""
 
     cpu_s: float
     written_bytes: int
 
     def since(self, before: Usage) -> Usage:
-        """What was used after `before`."""
+        """Return the usage since `before`."""
         return Usage(self.cpu_s - before.cpu_s, self.written_bytes - before.written_bytes)
 
 
 def usage(sessions: Iterable[int]) -> Usage:
-    """Add up all processes of these sessions. Bytes written are those that the kernel had to bring to the disk."""
+    """Sum the usage of all processes in these sessions. Only bytes that reach the storage layer count as written."""
     wanted, cpu_ticks, written_bytes = set(sessions), 0, 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
@@ -125,6 +125,6 @@ def usage(sessions: Iterable[int]) -> Usage:
                 cpu_ticks += int(fields[11]) + int(fields[12])
                 io = dict(line.split(": ") for line in (process / "io").read_text().splitlines())
                 written_bytes += int(io["write_bytes"])
-        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has just ended, or is the kernel's
+        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has just exited, or is a kernel thread
             continue
     return Usage(cpu_ticks / TICKS_PER_S, written_bytes)

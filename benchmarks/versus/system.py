@@ -1,4 +1,4 @@
-"""What a load needs of a system, whichever it is, and what the peers' connections have in common."""
+"""The interface between loads and systems, and the base class for connections to the other systems."""
 
 from __future__ import annotations
 
@@ -11,50 +11,50 @@ ANSWER_S = 30.0
 
 
 class Connection(Protocol):
-    """One connection, which does one thing at a time."""
+    """A connection that handles one operation at a time."""
 
     async def send(self, bodies: list[bytes]) -> None:
-        """Send messages. Returns when a majority has all of them on disk."""
+        """Send messages, and return when a majority has all of them on disk."""
 
-    async def receive(self, most: int) -> list[bytes]:
-        """Wait for messages. Returns the bodies of at least one; `most` is the same in all calls."""
+    async def receive(self, max_messages: int) -> list[bytes]:
+        """Wait for at least one message and return the bodies. `max_messages` is the same in all calls."""
 
     async def ack(self) -> None:
-        """Ack what `receive` returned last."""
+        """Ack the messages from the last `receive`."""
 
     def close(self) -> None:
         """Close the connection."""
 
 
 class System(Protocol):
-    """Three servers on this machine, with one queue. Their data lies in `folder`."""
+    """Three servers on this machine, with one queue. Their data is stored in `folder`."""
 
     def __init__(self, folder: Path) -> None: ...
 
     @property
     def sessions(self) -> list[int]:
-        """Process sessions of the servers."""
+        """The session IDs of the server processes."""
 
     async def start(self) -> str:
-        """Start the servers. Returns the name and version. Raises `Missing`."""
+        """Start the servers, and return the system's name and version. Raises `Missing`."""
 
-    async def renew_queue(self) -> None:
-        """Make the queue, or make it anew if it is there."""
+    async def recreate_queue(self) -> None:
+        """Create the queue, deleting it first if it exists."""
 
     async def connect(self, number: int) -> Connection:
-        """Connect to one of the servers, in turns if any will do."""
+        """Connect to a server, in round-robin order if all of them accept requests."""
 
     async def stop(self) -> None:
-        """End the servers."""
+        """Stop the servers."""
 
 
 W = TypeVar("W", bound="Wire")
 
 
 class Wire(asyncio.Protocol):
-    """A connection over which a peer is spoken to in its own protocol, without a client library.
+    """A connection that implements another system's protocol directly, without a client library.
 
-    The libraries cost several times what the servers cost, and would be measured instead of them.
+    The libraries use several times as much CPU as the servers, and would dominate the results.
     """
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Wire(asyncio.Protocol):
         return wire
 
     async def until(self, is_done: Callable[[], bool]) -> None:
-        """Wait until that holds, which is asked whenever something has arrived."""
+        """Wait until `is_done` returns true. It is checked whenever data arrives."""
         while not is_done():
             if self._failure is not None:
                 raise self._failure
@@ -77,12 +77,12 @@ class Wire(asyncio.Protocol):
             await self._waiting
 
     def arrived(self) -> None:
-        """Wake up whoever waits."""
+        """Wake up the waiting task, if any."""
         if self._waiting is not None and not self._waiting.done():
             self._waiting.set_result(None)
 
     def fail(self, reason: str) -> None:
-        """Let whoever waits, now or later, fail."""
+        """Fail the current wait and all later ones."""
         self._failure = ConnectionError(reason)
         self.arrived()
 
@@ -91,9 +91,9 @@ class Wire(asyncio.Protocol):
         self.transport.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Called by the loop."""
+        """Store the transport."""
         self.transport = cast(asyncio.Transport, transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Called by the loop."""
+        """Fail the current wait and all later ones."""
         self.fail(f"the server closed the connection: {exc}")

@@ -26,19 +26,19 @@ class Connection:
         self._receipts: list[str] = []
 
     async def send(self, bodies: list[bytes]) -> None:
-        """Make one request for all."""
+        """Send all bodies in one request."""
         await self._post("messages", {"messages": [{"body": body} for body in bodies]})
 
-    async def receive(self, most: int) -> list[bytes]:
-        """Long-poll."""
+    async def receive(self, max_messages: int) -> list[bytes]:
+        """Long-poll until messages arrive."""
         messages: list[dict[str, Any]] = []
         while not messages:
-            messages = (await self._post("receive", {"max": most, "wait_ms": WAIT_MS}))["messages"]
+            messages = (await self._post("receive", {"max": max_messages, "wait_ms": WAIT_MS}))["messages"]
         self._receipts = [message["receipt"] for message in messages]
         return [message["body"] for message in messages]
 
     async def ack(self) -> None:
-        """Make one request for all."""
+        """Ack all receipts in one request."""
         await self._post("ack", {"receipts": self._receipts})
 
     def close(self) -> None:
@@ -46,14 +46,14 @@ class Connection:
         self._http.close()
 
     async def _post(self, what: str, content: object) -> Any:
-        answer = await self._http.request("POST", f"/v1/queues/q/{what}", msgspec.msgpack.encode(content), KIND)
-        if answer.status >= 300:
-            raise ConnectionError(f"{what}: {answer.status} {answer.content[:200]!r}")
-        return msgspec.msgpack.decode(answer.content)
+        response = await self._http.request("POST", f"/v1/queues/q/{what}", msgspec.msgpack.encode(content), KIND)
+        if response.status >= 300:
+            raise ConnectionError(f"{what}: {response.status} {response.content[:200]!r}")
+        return msgspec.msgpack.decode(response.content)
 
 
 class Trimaran:
-    """The nodes."""
+    """The three Trimaran nodes."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -61,16 +61,16 @@ class Trimaran:
 
     @property
     def sessions(self) -> list[int]:
-        """Process sessions of the nodes."""
+        """The session IDs of the node processes."""
         return [node.process.pid for node in self._nodes if node.process is not None]
 
     @property
     def urls(self) -> list[str]:
-        """Where the nodes serve."""
+        """The URLs of the nodes."""
         return [node.url for node in self._nodes]
 
     async def start(self) -> str:
-        """Start them, as `trimaran local` does."""
+        """Start the nodes, as `trimaran local` does."""
         port = taken_port(3, HTTP_PORT)
         if port is not None:
             raise Missing(f"port {port} is in use")
@@ -81,19 +81,19 @@ class Trimaran:
             raise Missing("the nodes did not become ready")
         return f"Trimaran {__version__}"
 
-    async def renew_queue(self) -> None:
-        """Delete the queue and make it."""
+    async def recreate_queue(self) -> None:
+        """Delete and recreate the queue."""
         http = await connection.Connection.open(self._nodes[0].url)
         await http.request("DELETE", "/v1/queues/q")
-        answer = await http.request("PUT", "/v1/queues/q", b"{}")
+        response = await http.request("PUT", "/v1/queues/q", b"{}")
         http.close()
-        if answer.status >= 300:
-            raise ConnectionError(f"the queue was not made: {answer}")
+        if response.status >= 300:
+            raise ConnectionError(f"cannot create the queue: {response}")
 
     async def connect(self, number: int) -> Connection:
-        """Connect to the nodes in turns."""
+        """Connect to the nodes in round-robin order."""
         return Connection(await connection.Connection.open(self._nodes[number % 3].url))
 
     async def stop(self) -> None:
-        """Kill them."""
+        """Kill the nodes."""
         await asyncio.gather(*(node.kill() for node in self._nodes))

@@ -1,8 +1,8 @@
-# Built from the top of the repository: docker build -f deploy/compose/Dockerfile -t trimaran .
+# Build from the repository root: docker build -f deploy/compose/Dockerfile -t trimaran .
 FROM python:3.11-slim AS build
 RUN python -m venv /opt/trimaran
 WORKDIR /build
-# Only what a node needs, as `make run` installs it; nothing comes in without its hash.
+# Install only a node's dependencies, as `make run` does. Every package is verified by its hash.
 COPY requirements-node.lock ./
 RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements-node.lock
 COPY pyproject.toml README.md ./
@@ -13,7 +13,7 @@ COPY trimaran trimaran
 RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps --no-build-isolation .
 
 FROM python:3.11-slim
-# A volume that is mounted for the first time takes its directory's owner.
+# A new volume inherits the owner of the directory on which it is mounted.
 RUN useradd --system --uid 7700 --no-create-home trimaran && install --directory --owner trimaran --mode 700 /data /keys
 COPY --from=build /opt/trimaran /opt/trimaran
 ENV PATH=/opt/trimaran/bin:$PATH TRIMARAN_DATA=/data PYTHONUNBUFFERED=1 PYTHONSAFEPATH=1

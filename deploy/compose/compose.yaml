@@ -1,14 +1,14 @@
-# Three nodes on one machine, to try or to develop against; on three machines, run one service on each.
+# Three nodes on one machine, for evaluation and development. For three machines, run one service on each.
 #
 #   docker compose -f deploy/compose/compose.yaml up --build --wait
 #   docker compose -f deploy/compose/compose.yaml exec n1 trimaran keys create --role admin
-#   export TRIMARAN_KEY=ID:SECRET                               # as it was told; boto3 and others take the two as well
+#   export TRIMARAN_KEY=ID:SECRET                               # as printed above; boto3 and other AWS clients use the same pair
 #   curl -s --user $TRIMARAN_KEY localhost:7700/v1/cluster
 #   docker compose -f deploy/compose/compose.yaml kill n1       # nothing is lost
 #
-# To a container this machine is another one, so without a key nobody is let in but `exec`. Nodes know one another by the
-# seal key, which `keys` makes when there is none; on several machines, copy it to each. HTTP is not encrypted, and
-# published to this machine only.
+# Requests from the host are not loopback requests inside a container, so only `exec` works without an access key.
+# Nodes authenticate each other with the seal key, which the `keys` service creates if it is missing. With several
+# machines, copy it to each. HTTP is not encrypted, and its ports are published only on the host's loopback address.
 
 name: trimaran
 
@@ -37,9 +37,9 @@ x-node: &node
     retries: 6
     start_period: 30s
     start_interval: 500ms
-  # A node that meets trouble ends, and is started again with what its disk holds.
+  # A node exits on a fatal error, and recovers from its disk when it restarts.
   restart: always
-  # Time to hand over leadership and answer what is under way.
+  # Time to hand over leadership and finish the requests in flight.
   stop_grace_period: 20s
   ulimits:
     nofile: 65536

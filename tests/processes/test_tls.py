@@ -253,7 +253,7 @@ async def test_tls_connection_flood_cannot_exhaust_file_descriptors(cluster: Tls
 
 
 @pytest.mark.parametrize(
-    ("flags", "code", "said"),
+    ("flags", "code", "error"),
     [
         ((), 1, "this node has no seal key"),
         (
@@ -264,8 +264,8 @@ async def test_tls_connection_flood_cannot_exhaust_file_descriptors(cluster: Tls
         (("--tls-ca", "{n2}/ca.crt", "--tls-cert", "{n1}/node.crt", "--tls-key", "{n1}/node.key"), 1, "has expired"),
     ],
 )
-def test_tls_is_required_to_start_on_a_reachable_address(
-    tmp_path: Path, flags: tuple[str, ...], code: int, payload: str
+def test_startup_on_a_reachable_address_needs_a_seal_key_or_valid_certificates(
+    tmp_path: Path, flags: tuple[str, ...], code: int, error: str
 ) -> None:
     authority = Authority(tmp_path / "certs")
     authority.files("n1", days_ago=61)
@@ -277,5 +277,5 @@ def test_tls_is_required_to_start_on_a_reachable_address(
     ended = subprocess.run(
         [*argv, *(flag.format(**places) for flag in flags)], capture_output=True, text=True, timeout=60, check=False
     )
-    assert (ended.returncode, payload in ended.stderr) == (code, True), ended.stderr
+    assert (ended.returncode, error in ended.stderr) == (code, True), ended.stderr
     assert "Traceback" not in ended.stderr

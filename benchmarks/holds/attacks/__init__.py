@@ -1,6 +1,6 @@
-"""What one access key can do to hold up everybody else: a file for each attack, with `async def attack(node)`.
+"""Expensive requests with which one access key could delay all others. Each module defines `async def attack(node)`.
 
-The first sentence of a file is what the attack is called in tables.
+The first line of a module's docstring is the attack's name in tables.
 """
 
 from __future__ import annotations
@@ -15,6 +15,6 @@ Attack = Callable[[Watched], Awaitable[None]]
 
 
 def attacks() -> dict[str, Attack]:
-    """All attacks by what they are called."""
+    """Return all attacks by name."""
     modules = [importlib.import_module(f"{__name__}.{found.name}") for found in pkgutil.iter_modules(__path__)]
     return {str(module.__doc__).partition("\n")[0].removesuffix("."): module.attack for module in modules}

@@ -1,4 +1,4 @@
-"""2,000 wait for one message, which ends with the largest note."""
+"""2,000 requests await one message, which is acked with the largest allowed note."""
 
 from __future__ import annotations
 

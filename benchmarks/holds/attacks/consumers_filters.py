@@ -21,8 +21,8 @@ async def attack(node: Watched) -> None:
     body = json.dumps({"address": ADDRESSES})
     await node.ok("n1", "POST", "/v1/queues/sifted/messages", {"messages": [{"body": body}] * MESSAGES})
 
-    async def are_sifted() -> bool:
+    async def are_indexed() -> bool:
         queue = await node.ok("n1", "GET", "/v1/queues/sifted")
         return not any(each["unindexed"] for each in queue["filters"])
 
-    await asyncio.gather(eventually(are_sifted, "all messages are put to all filters"))
+    await asyncio.gather(eventually(are_indexed, "all messages are indexed for all filters"))

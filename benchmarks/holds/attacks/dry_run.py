@@ -1,4 +1,4 @@
-"""A dry run of 858 KiB, to 20 subscriptions whose filters take as long as they may."""
+"""A dry run of 858 KiB, to 20 subscriptions with the most expensive filters allowed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""4,000 messages leased one by one, whose leases all end at once, into a dead-letter queue."""
+"""4,000 messages are leased one by one, and dead-lettered when all their leases expire together."""
 
 from __future__ import annotations
 
@@ -26,4 +26,4 @@ async def attack(node: Watched) -> None:
     async def are_dead() -> bool:
         return (await node.counts("n1", "ended-dead"))["ready"] == MESSAGES
 
-    await eventually(are_dead, "all leases have ended")
+    await eventually(are_dead, "all leases have expired")

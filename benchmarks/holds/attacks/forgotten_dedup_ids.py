@@ -1,4 +1,4 @@
-"""A queue that remembers 20,000 dedup ids is told to remember ten."""
+"""`dedup_max` is lowered to ten on a queue that holds 20,000 dedup IDs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sixteen filters of consumers that take as long as they may, and 100 messages of 64 KiB for them."""
+"""Sixteen of the most expensive receive filters allowed, and 100 messages of 64 KiB."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ async def attack(node: Watched) -> None:
         await node.ok("n1", "POST", "/v1/queues/heavy/receive", wanted)
     await node.ok("n1", "POST", "/v1/queues/heavy/messages", {"messages": [{"body": text(60_000)}] * 100})
 
-    async def are_sifted() -> bool:
+    async def are_indexed() -> bool:
         queue = await node.ok("n1", "GET", "/v1/queues/heavy")
         return not any(each["unindexed"] for each in queue["filters"])
 
-    await eventually(are_sifted, "all messages are put to all filters")
+    await eventually(are_indexed, "all messages are indexed for all filters")

@@ -1,4 +1,4 @@
-"""One receive waits for 20 s, while sends under keys alternate with receives that find nothing."""
+"""One receive waits for 20 s, while sends with idempotency keys alternate with empty receives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions with 16 and with 250 (refused) of the largest notes, and twenty acks at once with 1,000 small ones."""
+"""Transactions with 16 and with 250 (rejected) of the largest notes, and 20 concurrent acks with 1,000 small ones."""
 
 from __future__ import annotations
 

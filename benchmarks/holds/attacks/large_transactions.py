@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from benchmarks.holds.batches import BATCH, HOUR_MS, REASON, receive, unlike
+from benchmarks.holds.batches import BATCH, HOUR_MS, REASON, distinct_batch, receive
 from benchmarks.holds.watch import Watched
 
 
@@ -11,7 +11,7 @@ async def attack(node: Watched) -> None:
     await node.ok("n1", "PUT", "/v1/queues/dead", settings)
     one_group = {"messages": [{"body": "x", "group": "g"}] * BATCH}
     transactions = []
-    for queue, batches in (("unlike", [unlike(0), unlike(1)]), ("alike", [one_group, one_group])):
+    for queue, batches in (("unlike", [distinct_batch(0), distinct_batch(1)]), ("alike", [one_group, one_group])):
         await node.ok("n1", "PUT", f"/v1/queues/{queue}", settings | {"dead_letter_queue": "dead"})
         for batch in batches:
             await node.ok("n1", "POST", f"/v1/queues/{queue}/messages", batch)

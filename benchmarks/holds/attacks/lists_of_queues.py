@@ -1,4 +1,4 @@
-"""Lists of queues with the largest settings."""
+"""Listing queues that have the largest allowed settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A publish to 1,000 subscriptions whose filters take as long as they may."""
+"""A publish to 1,000 subscriptions with the most expensive filters allowed."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ async def attack(node: Watched) -> None:
             await node.ok("n1", "PUT", f"/v1/topics/filtered/subscriptions/s{number}", wanted)
 
     await asyncio.gather(*map(subscribe, range(20)))
-    status, told = await node.call("n1", "POST", "/v1/topics/filtered/messages", {"body": text(250_000)})
-    assert status in (201, 413), told
+    status, response = await node.call("n1", "POST", "/v1/topics/filtered/messages", {"body": text(250_000)})
+    assert status in (201, 413), response

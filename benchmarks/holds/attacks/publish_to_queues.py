@@ -1,4 +1,4 @@
-"""A publish of ten messages, no two alike, to 1,000 queues."""
+"""A publish of ten messages with different priorities to 1,000 queues."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ async def attack(node: Watched) -> None:
 
     await asyncio.gather(*map(subscribe, range(20)))
     messages = [{"body": "x", "priority": priority} for priority in range(10)]
-    status, told = await node.call("n1", "POST", "/v1/topics/fanned/messages", {"messages": messages})
-    assert status in (201, 413), told
+    status, response = await node.call("n1", "POST", "/v1/topics/fanned/messages", {"messages": messages})
+    assert status in (201, 413), response

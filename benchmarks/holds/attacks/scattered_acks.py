@@ -1,4 +1,6 @@
-"""Eight acks at once of 1,000 receipts, in 250 chunks whose messages each have a lease of their own."""
+"""Eight concurrent acks of 1,000 receipts, spread over 250 chunks in which neighbouring messages have different
+leases.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One nack of every second of 2,000 messages, with the longest reason."""
+"""One nack of every other one of 2,000 messages, with the longest allowed reason."""
 
 from __future__ import annotations
 

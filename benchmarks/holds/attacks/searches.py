@@ -1,4 +1,4 @@
-"""Searches for a key that 200 queues have, and for a consumer with 10,000 leases in a foreign queue."""
+"""Searches for a key that occurs in 200 queues, and for a consumer with 10,000 leases in another tenant's queue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Twenty ask at once for the problems of 10,000 full queues, and a key with 16 patterns lists its own."""
+"""Twenty concurrent requests for the problems of 10,000 full queues, and a queue list for a key with 16 patterns."""
 
 from __future__ import annotations
 
@@ -21,5 +21,5 @@ async def attack(node: Watched) -> None:
     await asyncio.gather(*(node.ok("n1", "GET", "/v1/search?text=q") for _ in range(20)))
     await node.text("/metrics")
     key = await node.key("consumer", *(f"*-*own{number}*" for number in range(16)))
-    for _ in range(2):  # a pass is measured when it ends, which may be after its answer has come
+    for _ in range(2):  # a loop iteration is recorded when it ends, which can be after its response
         await node.ok("n1", "GET", "/v1/queues", Authorization=key)

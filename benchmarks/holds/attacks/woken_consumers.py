@@ -1,4 +1,4 @@
-"""1,000 consumers that wait, and are woken together by one batch."""
+"""1,000 waiting consumers that are all woken by one batch."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Python runs this at the start of every process of a watched node: its event loop tells how long it was held.
+"""Records the longest event-loop stall. Python imports this at the start of every process of a watched node.
 
-The loop is asyncio's own instead of uvloop's, because only that one can be looked at: it asks its selector once a pass,
-and between two questions nobody is served. What counts is processor time: the clock would tell of other programs.
+It replaces uvloop with asyncio's loop, which can be instrumented: that loop calls its selector once per iteration, and
+serves no new I/O between two calls. Stalls are measured in CPU time, because wall time depends on other programs.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ LONGEST = struct.Struct("=d")
 
 
 class Watched(selectors.EpollSelector):
-    """Writes the longest time between two of its answers and the next question into a file that others may read."""
+    """A selector that writes the longest time between two `select` calls to a file that other processes can read."""
 
     def __init__(self) -> None:
         super().__init__()
