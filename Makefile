@@ -3,7 +3,7 @@ BIN := $(VENV)/bin
 PYTHON ?= python3
 SHELL := bash
 .SHELLFLAGS := -o pipefail -c
-# Containers often set this. Then each start of a node compiles all its sources again, which takes seconds.
+# Containers often set this variable. It makes every node start recompile all sources, which takes seconds.
 unexport PYTHONDONTWRITEBYTECODE
 
 # This stops `make run` before anything is installed. Windows has no uname, but sets OS.
@@ -13,7 +13,7 @@ $(error Nodes need Linux. Run three in containers instead: docker compose -f dep
 endif
 endif
 
-# With uv all is there in seconds, with pip in half a minute. Of what pip tells, a line for each package is shown.
+# Prefer uv, which installs in seconds. pip takes half a minute, so show one line of its output per package.
 UV := $(shell command -v uv)
 ifneq ($(UV),)
 MAKE_VENV := uv venv --quiet --seed --allow-existing --python $(PYTHON) $(VENV)
@@ -25,17 +25,17 @@ INSTALL := $(BIN)/pip install --disable-pip-version-check --progress-bar off
 NAMES := | sed -n -e 's/^Collecting \([^ ]*\).*/ + \1/p' -e 's/^\(Installing\) .*/\1 them/p'
 endif
 
-# A node needs little and the tests need much, so `make run` does not wait for what only `make test` uses.
+# The node's few dependencies are installed separately, so that `make run` does not wait for the test dependencies.
 $(VENV)/node: requirements-node.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Python 3.11 or newer is needed: make run PYTHON=python3.12")'
-	@echo "==> making $(VENV), with what a node needs"
+	@echo "==> creating $(VENV) with the node's dependencies"
 	@$(MAKE_VENV)
 	@$(INSTALL) --require-hashes --requirement requirements-node.lock $(NAMES)
 	@$(INSTALL) --quiet --no-build-isolation --no-deps --editable .
 	@touch $@
 
 $(VENV)/ready: $(VENV)/node requirements.lock
-	@echo "==> adding what tests need"
+	@echo "==> installing the test dependencies"
 	@$(INSTALL) --require-hashes --requirement requirements.lock $(NAMES)
 	@touch $@
 
@@ -60,7 +60,7 @@ test-terraform: $(VENV)/ready
 	@$(BIN)/python -m tests.terraform.tools
 	$(BIN)/python -m pytest --capture=no tests/terraform/check_lifecycle.py
 
-# Versions stay as they are, unless UPGRADE says otherwise: make lock UPGRADE="--upgrade-package aiohttp"
+# Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
 	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
 lock:
