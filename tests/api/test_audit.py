@@ -82,13 +82,13 @@ async def test_audit_command_and_page_show_records_and_missing_nodes(capsys: pyt
     async with gateway() as node:
         url = f"http://127.0.0.1:{node.port}"
         assert await asyncio.to_thread(run, ["audit", "--url", url]) == 0
-        assert "Nothing was changed yet" in capsys.readouterr().out
+        assert "The audit log is empty" in capsys.readouterr().out
         await ask(node, "PUT", "/v1/queues/jobs", {})
         node.client.silent = ["n3"]
         assert await asyncio.to_thread(run, ["audit", "--url", url]) == 0
         said = capsys.readouterr()
         assert "put queue" in said.out
-        assert "n3 did not answer" in said.err
+        assert "n3 did not respond" in said.err
         page = (await Visitor(node).get("/changes")).text
         assert "put queue jobs" in page
         assert "n3 did not respond" in page

@@ -27,6 +27,7 @@ from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.cluster.client.problems import FindingTracker, find_problems
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
+from trimaran.storage.levels import LEVEL_MAX
 
 DIRECTORY = Path(__file__).parents[2] / "docs" / "pictures"
 PICTURES = {
@@ -104,7 +105,7 @@ def lose_a_node(node: Gateway) -> None:
     nodes = [NodeStatus(f"n{each}", f"10.0.0.{each}:7800", True, held_index=index, scrub=scrub) for each in (1, 2)]
     nodes.append(NodeStatus("n3", "10.0.0.3:7800", False, held_index=index - 212))
     shard = ShardStatus(0, "n2", 4, index, index)
-    node.client.status = lambda: Status("n1", nodes, [shard])  # type: ignore[method-assign]
+    node.client.status = lambda: Status("n1", nodes, [shard], level=LEVEL_MAX)  # type: ignore[method-assign]
     node.client.found = FindingTracker(lambda: now_ms - 4 * MINUTE_MS).stamp(find_problems(nodes, shard))
 
 

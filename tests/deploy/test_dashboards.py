@@ -15,12 +15,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
 from tests.api.fake_client import gateway
-from tests.api.validated_requests import ask, send
+from tests.api.validated_requests import ask, receipts, send
 from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
 from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
 from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
 from trimaran.api.overview.problems import BACKLOG_AGE_MS
+from trimaran.api.overview.stuck import FAILURES_MIN
 from trimaran.cli.main import run
 
 CHOSEN = {"$job": "trimaran", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
@@ -54,12 +55,22 @@ def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, 
 
 
 @pytest.fixture
-async def scraped() -> list[Sample]:
-    """Return the metrics of a node whose full queue has rejected a message."""
+async def scraped(monkeypatch: pytest.MonkeyPatch) -> list[Sample]:
+    """The metrics of a node with a full queue that has refused a message, and with each kind of stuck work."""
+    monkeypatch.setattr("trimaran.api.overview.stuck.WAIT_S", 60)
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/orders", {"messages_max": 1})
         await send(node, "orders", "x")
         await ask(node, "POST", "/v1/queues/orders/messages", {"body": "too many"})
+        await ask(node, "PUT", "/v1/queues/dead", {"fifo": True})
+        await ask(node, "PUT", "/v1/queues/ledger", {"fifo": True, "dead_letter_queue": "dead"})
+        messages = [{"body": "x", "group": "g", "dedup_id": each} for each in "ab"]
+        await ask(node, "POST", "/v1/queues/ledger/messages", {"messages": messages})
+        for delay_ms in (*[0] * FAILURES_MIN, 60_000):
+            nack = {"receipts": await receipts(node, "ledger", 1), "delay_ms": delay_ms}
+            await ask(node, "POST", "/v1/queues/ledger/nack", nack)
+        await ask(node, "PUT", "/v1/schedules/s", {"queue": "orders", "every_ms": 1000, "message": {"body": "x"}})
+        node.client.lead()
         node.client.pass_time(1000)
         async with node.http.get("/metrics") as answer:
             return [each for family in text_string_to_metric_families(await answer.text()) for each in family.samples]
@@ -114,7 +125,7 @@ def test_dashboard_does_not_show_a_down_cluster_as_healthy(tmp_path: Path) -> No
 
 def test_dashboard_alert_and_doctor_share_the_message_age_threshold() -> None:
     assert OLD_S * 1000 == BACKLOG_AGE_MS
-    assert ALERTS["TrimaranQueueOld"]["expr"].endswith(f"> {OLD_S}")
+    assert f"(trimaran_queue_oldest_seconds) > {OLD_S} " in ALERTS["TrimaranQueueOld"]["expr"]
 
 
 def test_dashboard_export_can_be_provisioned(tmp_path: Path) -> None:
