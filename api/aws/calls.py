@@ -53,7 +53,7 @@ class Call:
 
     submit: Submit
     submit_unmetered: Submit
-    """Like `submit`, but not counted against request quotas: for a lookup that only prepares the real operation."""
+    """Like `submit`, but not counted against request quotas: for the later operations of a request."""
     shared: SharedState
     base: Callable[[], str]
     trace: str | None = None

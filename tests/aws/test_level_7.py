@@ -59,6 +59,12 @@ async def test_fifo_publish_falls_back_and_still_deduplicates_at_level_7(aws):
     ]
 
 
+async def test_fifo_publish_counts_once_against_a_request_quota_at_level_7(aws):
+    await aws.sns("CreateTopic", Name="a.fifo", Attributes={"FifoTopic": "true"})
+    assert (await aws.sns.gateway.http.put("/v1/quotas/a.fifo", json={"requests_per_s": 1})).status == 201
+    assert "MessageId" in await aws.publish("a", "a.fifo", MessageGroupId="g", MessageDeduplicationId="a")
+
+
 async def test_permissions_fall_back_to_unconditional_edits_at_level_7(aws):
     for label in "ab":
         await aws.sns("AddPermission", TopicArn=NEWS, Label=label, AWSAccountId=["1" * 12], ActionName=["Publish"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
-from tests.aws.callers import URL, Caller, RefusedError, refused
+from tests.aws.callers import NEWS, URL, Caller, RefusedError, refused
 
 
 async def test_exhausted_quota_returns_over_limit(sqs: Caller) -> None:
@@ -32,3 +32,11 @@ async def test_quota_errors_use_sns_codes() -> None:
         await ask(opened, "PUT", "/v1/quotas/news*", {"topics": 1})
         await sns("CreateTopic", Name="news")
         assert (await refused(sns, "CreateTopic", Name="news-2"))[1] == "TopicLimitExceeded"
+
+
+async def test_request_rate_quota_counts_publishes_that_fail_at_the_topic_lookup() -> None:
+    async with gateway() as opened:
+        sns = Caller(opened, in_json=False, service="sns")
+        await ask(opened, "PUT", "/v1/quotas/news", {"requests_per_s": 1})
+        codes = [(await refused(sns, "Publish", TopicArn=NEWS, Message="a"))[1] for _ in range(5)]
+        assert (codes[0], "Throttled" in codes) == ("NotFound", True)

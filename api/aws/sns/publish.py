@@ -66,7 +66,7 @@ async def publish_batch(call: Call, request: shapes.PublishBatch) -> shapes.Publ
 
 async def _checked_topic(call: Call, name: str, request: shapes.Publish | shapes.PublishBatch) -> TopicInfo:
     """Look up the topic, and check the request against its `MaximumMessageSize`. Raises `AwsError`."""
-    topic = (await call.submit_unmetered(GetTopic(name))).outcome
+    topic = (await call.submit(GetTopic(name))).outcome
     if isinstance(topic, Refused):
         raise refused(topic)
     check_size(request, message_bytes_max(topic.labels))
@@ -104,11 +104,13 @@ async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: 
     idempotency_key = call.idempotency_key(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):
         outcome = (
-            await call.submit(msgspec.structs.replace(operation, external_ids=message_ids), block, idempotency_key)
+            await call.submit_unmetered(
+                msgspec.structs.replace(operation, external_ids=message_ids), block, idempotency_key
+            )
         ).outcome
         if not (isinstance(outcome, Refused) and outcome.code == refusals.UPGRADE_NOT_FINISHED):
             return outcome
-    return (await call.submit(operation, block, idempotency_key)).outcome
+    return (await call.submit_unmetered(operation, block, idempotency_key)).outcome
 
 
 def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Iterable[tuple[str, str | None]]:
