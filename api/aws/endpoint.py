@@ -41,7 +41,7 @@ from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, check_capacity, reservation_of, reserve_for_reply
 from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import SERVER, Problem
-from trimaran.api.http.request import SETTINGS
+from trimaran.api.http.request import READ_METHODS, SETTINGS
 from trimaran.api.native.submit import CLIENT, with_stable_token
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
@@ -67,6 +67,8 @@ def is_for_aws(request: web.Request) -> bool:
     if "X-Amz-Target" in request.headers:
         return True
     is_native = request.match_info.http_exception is None and request.path != "/"
+    if request.method == "HEAD" and not is_native:
+        return "Action" not in request.query and CERTIFICATE_PATH.search(request.path) is not None
     if is_native or request.method not in ("GET", "POST"):
         return False
     if "Action" in request.query or is_queue_path(request.path) or CERTIFICATE_PATH.search(request.path):
@@ -84,7 +86,7 @@ async def aws_middleware(request: web.Request, handler: Any) -> web.StreamRespon
 
 
 async def _handle(request: web.Request) -> web.Response:
-    if request.method == "GET" and "Action" not in request.query and "X-Amz-Target" not in request.headers:
+    if request.method in READ_METHODS and "Action" not in request.query and "X-Amz-Target" not in request.headers:
         if CERTIFICATE_PATH.search(request.path):
             return await _certificate(request)
         return web.Response(status=404, body=b"<UnknownOperationException/>", content_type=protocols.XML_TYPE)

@@ -180,9 +180,7 @@ def encode_attributes(
         for name, kind in params.attribute_types.items():
             attributes[name] = _typed(attributes.get(name), kind, f"{field}.attribute_types.{name}")
             types[name] = AttributeType(kind)
-    kept = encode_properties(
-        Properties(properties.binary, attributes, types, properties.system, properties.routing_key)
-    )
+    kept = encode_properties(msgspec.structs.replace(properties, attributes=attributes, types=types))
     if len(kept) > PROPERTIES_BYTES_MAX:
         detail = f"attributes take {len(kept)} bytes, at most {PROPERTIES_BYTES_MAX} are allowed"
         raise invalid(f"{field}.attributes", detail, "Put large values into the body.", PROPERTIES_BYTES_MAX, 413)

@@ -156,3 +156,22 @@ async def test_notifications_are_signed_only_if_published_at_level_8():
         old, new = await notifications(aws)
         assert list(old) == ["Type", "MessageId", "TopicArn", "Message", "Timestamp"]
         await verify(node, new)
+
+
+async def test_notification_is_still_signed_after_its_attributes_are_edited(aws):
+    await aws.subscribe()
+    await aws.publish()
+    node = aws.sns.gateway
+    assert (await node.http.patch("/v1/queues/jobs/messages/1", json={"attributes": {"k": "v"}})).status == 204
+    (document,) = await notifications(aws)
+    await verify(node, document)
+
+
+async def test_certificate_is_served_for_head(aws):
+    await aws.subscribe()
+    await aws.publish()
+    (document,) = await notifications(aws)
+    path, http = URL(document["SigningCertURL"]).path, aws.sns.gateway.http
+    head, certificate = await http.head(path), await (await http.get(path)).read()
+    assert (head.status, head.content_length) == (200, len(certificate))
+    assert (await http.head(path, params={"Action": "DeleteTopic", "TopicArn": NEWS})).status == 404
