@@ -90,7 +90,7 @@ async def _seal_key_troubles(request: web.Request) -> list[str]:
 
 
 async def _may_see_cluster(request: web.Request) -> bool:
-    """Whether `GET /v1/cluster` would answer this caller. Every role may observe."""
+    """Whether this caller may use `GET /v1/cluster`. Every role may."""
     try:
         async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
             await identify(request, Right.OBSERVE)

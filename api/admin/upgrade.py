@@ -81,9 +81,9 @@ def _not_ready(status: Status, level: int) -> Problem:
 
 
 async def start_resync(request: web.Request) -> web.Response:
-    """Keep one node's state, and have all other nodes replace theirs with it.
+    """Replace the states of all other nodes with one node's state.
 
-    This is for the problem states-differ, and is refused without it. Whatever only the other states hold is lost.
+    This is allowed only while the problem states-differ exists. Data that only the other states hold is lost.
     """
     source, app = (await read(request, ResyncIn)).source, request.config_dict
     status = app[CLIENT].status()

@@ -8,6 +8,7 @@ from tests.releases.checkout import Checkout, checkout
 from tests.releases.surface.check import differences_in
 from tests.releases.surface.intended import complaint
 
+# The paths and texts are those of release 1ee666e. Do not update them when the working tree changes.
 BREAKS = {
     # part: file, text, its replacement, and the differences that this must cause
     "commands": [
@@ -69,8 +70,8 @@ BREAKS = {
         ("api/node/metrics.py", '"trimaran_term"', '"trimaran_epoch"', ["metric trimaran_term"]),
         (
             "api/node/metrics.py",
-            'is connected.", "peer"',
-            'is connected.", "node"',
+            'is reached.", "peer"',
+            'is reached.", "node"',
             ["metric trimaran_peer_connected: provides"],
         ),
     ],

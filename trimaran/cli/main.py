@@ -187,7 +187,8 @@ def main() -> None:
         code = run(sys.argv[1:])
         sys.stdout.flush()
     except BrokenPipeError:
-        # Whoever read our output has read enough. What is still buffered must not be tried again at exit.
+        # The reader closed the pipe, as `head` does. Discard the buffered output, or Python would flush it again at
+        # exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = Exit.DONE
     sys.exit(code)
