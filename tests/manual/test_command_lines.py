@@ -67,7 +67,7 @@ def test_manual_command_lines_parse() -> None:
 @pytest.mark.parametrize(
     "markdown",
     [
-        "```sh\ntrimaran keys create --role nobody  # a comment\n```",
+        "```sh\ntrimaran keys create --role reader  # a comment\n```",
         "1. Step\n\n    ```sh\n    KEY=1 trimaran cluster add n4 | cat\n    ```",
         "Text\n\n    $ sudo -u trimaran trimaran recover --data d \\\n      --forse\n",
         "```ini\nExecStart=/opt/trimaran/bin/trimaran serve --konfig file\n```",
