@@ -47,6 +47,7 @@ test: $(VENV)/ready
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+	@$(MAKE) --no-print-directory docs
 	@$(BIN)/python -m tests.chaos --install
 	@$(BIN)/python -m tests.clients.npm
 	@$(BIN)/python -m tests.clients.suites
@@ -55,6 +56,14 @@ test: $(VENV)/ready
 	$(BIN)/python -m pytest -m "not processes" --numprocesses 2 --dist worksteal
 	$(BIN)/python -m pytest -m "processes and not alone" --numprocesses 2 --dist loadfile
 	$(BIN)/python -m pytest -m alone
+
+# Builds the manual in site/. A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
+.PHONY: docs
+docs: $(VENV)/ready
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
+
+reference: $(VENV)/ready
+	$(BIN)/python -m docs.generate
 
 test-terraform: $(VENV)/ready
 	@$(BIN)/python -m tests.terraform.tools
@@ -105,4 +114,4 @@ fuzz: $(VENV)/ready
 	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py
 
 clean:
-	rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis trimaran-data
+	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis trimaran-data

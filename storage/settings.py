@@ -54,6 +54,9 @@ LIMITS: dict[str, tuple[int, int]] = {
     "delete_unused_after_ms": (SECOND_MS, 366 * DAY_MS),
 }
 
+RATE_LIMITS = {"messages": (1, 1_000_000), "per_ms": (1, DAY_MS), "burst": (0, 1_000_000)}
+BACKOFF_LIMITS = {"base_ms": (0, DAY_MS), "max_ms": (0, 366 * DAY_MS), "jitter_percent": (0, 100)}
+
 LABELS_MAX = {"tags": TAGS_MAX, "sqs": SQS_MEMBERS_MAX}
 """Maximum members of the settings that are string maps."""
 
@@ -82,9 +85,9 @@ class _Default(IntEnum):
 class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The retry delay after a nack that does not specify one.
 
-    kind: "fixed" always waits `base_ms`. "exponential" waits `base_ms` after the first attempt and doubles the wait
-    after each further one, up to `max_ms`. jitter_percent: the wait is shortened by a random amount of up to this
-    percentage.
+    With `kind` "fixed", the delay is always `base_ms`. With "exponential", it is `base_ms` after the first attempt and
+    doubles after each further one, up to `max_ms`. Each delay is shortened by a random amount of up to
+    `jitter_percent` percent.
     """
 
     kind: Literal["fixed", "exponential"] = "exponential"
@@ -119,18 +122,22 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     retention_ms: how long a message is kept after it becomes due, unless it has its own `ttl_ms`.
     on_expiry: whether an expired message is dropped or moved to the dead-letter queue.
     delay_ms: the default delivery delay of a message.
-    messages_max, bytes_max, overflow: the capacity of the queue, and what happens when it is full. The new message is
-    rejected, or the oldest ready messages are dropped, or they are moved to the dead-letter queue.
-    dedup_window_ms, dedup_max: how long dedup ids are remembered, and how many at most, even after their messages are
-    removed.
+    messages_max: the number of messages at which the queue is full.
+    bytes_max: the total size of the messages at which the queue is full.
+    overflow: what happens when the queue is full. The new message is rejected, or the oldest ready messages are
+    dropped, or they are moved to the dead-letter queue.
+    dedup_window_ms: how long dedup ids are remembered, even after their messages are removed. With 0, deduplication is
+    off.
+    dedup_max: the maximum number of dedup ids that are remembered.
     dedup_by: whether a message without a dedup id is always accepted, deduplicated by its content, or rejected.
     dedup_scope: whether dedup ids are compared within the whole queue or within the message's group.
     fair: serve groups in turn, so that a group with a large backlog does not delay the others.
     ageing_ms: each time a message has waited this long, it counts as one priority level higher. With 0, priorities are
     strict.
-    concurrency_max, rate: the maximum number of leased messages, and the maximum delivery rate, for the whole queue.
-    group_concurrency_max, group_rate: the maximum number of leased messages, and the maximum delivery rate, for each
-    group.
+    concurrency_max: the maximum number of leased messages in the whole queue.
+    group_concurrency_max: the maximum number of leased messages in each group.
+    rate: the maximum delivery rate of the whole queue.
+    group_rate: the maximum delivery rate of each group.
     single_active: only one consumer receives at a time. Another takes over when it has been inactive for the length of
     a lease.
     wait_ms: the default time for which a receive waits for messages (long polling).
@@ -201,7 +208,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
 
 def rate_out_of_range(name: str, rate: Rate) -> tuple[str, int, int] | None:
     """Find the first member of the rate called `name` outside its limits, as (name, lowest, highest)."""
-    for part, lowest, highest in (("messages", 1, 1_000_000), ("per_ms", 1, DAY_MS), ("burst", 0, 1_000_000)):
+    for part, (lowest, highest) in RATE_LIMITS.items():
         if not lowest <= getattr(rate, part) <= highest:
             return f"{name}.{part}", lowest, highest
     return None
@@ -219,7 +226,7 @@ def out_of_range(settings: QueueSettings) -> tuple[str, int, int] | None:
             return wrong
     backoff = settings.backoff
     if backoff is not None:
-        for part, lowest, highest in (("base_ms", 0, DAY_MS), ("max_ms", 0, 366 * DAY_MS), ("jitter_percent", 0, 100)):
+        for part, (lowest, highest) in BACKOFF_LIMITS.items():
             if not lowest <= getattr(backoff, part) <= highest:
                 return f"backoff.{part}", lowest, highest
     return None

@@ -1,13 +1,15 @@
 """A durable, highly available message queue over plain HTTP, replicated on three small machines.
 
-from trimaran import Client
+    from trimaran import Client
 
-with Client() as client:
-    orders = client.queue("orders").create()
-    orders.send({"item": "sloop"}, delay=60)
-    for message in orders.receive():
-        with message:
-            print(message.body)
+    with Client() as client:
+        orders = client.queue("orders").create()
+        orders.send({"item": "sloop"}, delay=60)
+        for message in orders.receive():
+            with message:
+                print(message.body)
+
+`Client` is the blocking client, and `AsyncClient` the one for asyncio.
 """
 
 from __future__ import annotations

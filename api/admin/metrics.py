@@ -75,9 +75,18 @@ class Scrape:
         """Yield all metric families."""
         named = {"node": self.node, "cluster": self.status.cluster, "version": __version__}
         yield _gauge("trimaran_info", "The node's name, cluster and version.", named)
-        yield _gauge("trimaran_replica_up", "1 if the node's replica responds.", value=self.shard is not None)
+        yield _gauge(
+            "trimaran_replica_up",
+            "1 if the node's replica responds. Otherwise the replica's metrics are missing.",
+            value=self.shard is not None,
+        )
         yield from self._cluster()
-        problems = _family("trimaran_problems", "Problems reported by GET /v1/problems.", "code", "severity")
+        problems = _family(
+            "trimaran_problems",
+            "Problems that GET /v1/problems reports. All nodes report nearly the same.",
+            "code",
+            "severity",
+        )
         for (code, severity), count in self.problems.counts.items():
             problems.add_metric([code, severity], count)
         yield problems
@@ -91,17 +100,26 @@ class Scrape:
 
     def _cluster(self) -> Iterator[Metric]:
         shard = self.status.shards[0]
-        yield _gauge("trimaran_ready", "1 if this node is ready to serve.", value=shard.trouble is None)
+        yield _gauge(
+            "trimaran_ready", "1 if this node is ready to serve, as GET /readyz reports.", value=shard.trouble is None
+        )
         yield _gauge("trimaran_has_leader", "1 if this node knows a leader.", value=shard.leader is not None)
         yield _gauge("trimaran_leader", "1 if this node is the leader.", value=shard.leader == self.node)
         yield _gauge("trimaran_level", "The cluster's level. Finishing an upgrade raises it.", value=self.status.level)
         yield _gauge("trimaran_term", "The Raft term.", value=shard.term)
-        yield _gauge("trimaran_commit_index", "Index of the last committed entry.", value=shard.commit_index)
+        yield _gauge(
+            "trimaran_commit_index", "Index of the last entry known here to be committed.", value=shard.commit_index
+        )
         yield _gauge("trimaran_applied_index", "Index of the last applied entry.", value=shard.applied_index)
 
     def _store(self, shard: ShardMetrics) -> Iterator[Metric]:
         yield _gauge("trimaran_store_bytes", "Size of the store's files.", value=shard.store_bytes)
-        files = _family("trimaran_store_file_bytes", "Size of the store's files, by kind.", "kind")
+        files = _family(
+            "trimaran_store_file_bytes",
+            "Size of the store's files, by kind. log holds the messages, spare is the reserve for a full disk, "
+            "and state shrinks only at startup.",
+            "kind",
+        )
         for kind, size in shard.file_bytes.items():
             files.add_metric([kind], size)
         yield files
@@ -111,28 +129,70 @@ class Scrape:
         moved = _counter("trimaran_log_moved_bytes", "Bytes that compaction has copied out of mostly dead files.")
         moved.add_metric([], shard.moved_bytes)
         yield moved
-        yield _gauge("trimaran_log_living_bytes", "Upper bound of live bytes in the log.", value=shard.living_bytes)
-        yield _gauge("trimaran_log_damaged_entries", "Damaged entries awaiting repair.", value=shard.damaged_entries)
-        yield _histogram("trimaran_save_seconds", "Duration of checkpoints.", (), [((), shard.replica.saves)])
-        yield _gauge("trimaran_room_bytes", "Free space left for the store.", value=shard.room_bytes)
+        yield _gauge(
+            "trimaran_log_living_bytes",
+            "Upper bound of live bytes in the log. A file counts in full until compaction examines it, which "
+            "happens above 1 GiB or when free space is low.",
+            value=shard.living_bytes,
+        )
+        yield _gauge(
+            "trimaran_log_damaged_entries",
+            "Damaged log entries awaiting repair. If it does not fall, no reachable node has them, or the disk is "
+            "full.",
+            value=shard.damaged_entries,
+        )
+        yield _histogram(
+            "trimaran_save_seconds",
+            "Duration of checkpoints, during which requests wait.",
+            (),
+            [((), shard.replica.saves)],
+        )
+        yield _gauge(
+            "trimaran_room_bytes",
+            "Free space left for the store, within both its size limit and the disk.",
+            value=shard.room_bytes,
+        )
 
     def _shard(self, shard: ShardMetrics) -> Iterator[Metric]:
-        yield _gauge("trimaran_role", "1 for the replica's role.", {"role": shard.role})
-        steps = _counter("trimaran_elections", "Pre-votes (asked), candidacies and wins of this replica.", "step")
+        yield _gauge(
+            "trimaran_role",
+            "1 for the replica's role: leader, follower, learner, or none (removed, or its store is unusable).",
+            {"role": shard.role},
+        )
+        steps = _counter(
+            "trimaran_elections", "Election steps of this replica: asked (for pre-votes), campaigned and won.", "step"
+        )
         for step in ("asked", "campaigned", "won"):
             steps.add_metric([step], shard.replica.elections.get(step, 0))
         yield steps
-        handovers = _counter("trimaran_handovers", "Leadership handovers started by this replica.", "cause")
+        handovers = _counter(
+            "trimaran_handovers",
+            "Leadership handovers that this replica started, by cause: stop, removal, damage (to its store), or "
+            "no_room (it is low on disk space and others are not).",
+            "cause",
+        )
         for cause in get_args(Cause):
             handovers.add_metric([cause], shard.replica.handovers.get(cause, 0))
         yield handovers
         yield _gauge("trimaran_first_index", "The first entry that can be sent to a peer.", value=shard.first_index)
         yield _gauge("trimaran_last_index", "Index of the last entry in the log.", value=shard.last_index)
         yield from self._store(shard)
-        yield _gauge("trimaran_snapshot_failing", "1 if fetching a snapshot fails.", value=shard.taking_trouble)
-        connected = _family("trimaran_peer_connected", "1 if the peer is connected.", "peer")
-        behind = _family("trimaran_peer_behind_entries", "Entries by which the peer trails the leader.", "peer")
-        copied = _family("trimaran_peer_copy_ratio", "Progress of the peer's snapshot transfer.", "peer")
+        yield _gauge(
+            "trimaran_snapshot_failing",
+            "1 if this replica needs a snapshot and cannot fetch one.",
+            value=shard.taking_trouble,
+        )
+        connected = _family("trimaran_peer_connected", "1 if the peer is connected and has responded recently.", "peer")
+        behind = _family(
+            "trimaran_peer_behind_entries",
+            "Entries by which the peer trails the leader. Only the leader exports it.",
+            "peer",
+        )
+        copied = _family(
+            "trimaran_peer_copy_ratio",
+            "Progress of the peer's snapshot transfer, from 0 to 1. Only the leader exports it.",
+            "peer",
+        )
         for name, peer in sorted(shard.peers.items()):
             connected.add_metric([name], peer.connected)
             # A new leader assumes index 0 for a peer that it has never reached.
@@ -142,11 +202,14 @@ class Scrape:
                 copied.add_metric([name], peer.copy_percent / 100)
         yield from (connected, behind, copied)
         yield _histogram(
-            "trimaran_commit_seconds", "Duration of commits with fsync.", (), [((), shard.replica.commits)]
+            "trimaran_commit_seconds",
+            "Duration of writes to this node's disk, including fsync.",
+            (),
+            [((), shard.replica.commits)],
         )
         yield _histogram(
             "trimaran_replication_seconds",
-            "Time from the leader's proposal of an entry until it is applied.",
+            "Time from the leader's proposal of an entry until it is applied, including the fsync on a majority.",
             (),
             [((), shard.replica.replications)],
         )
@@ -155,12 +218,21 @@ class Scrape:
         yield operations
         yield _gauge("trimaran_waiting_receives", "Long polls waiting on this replica.", value=shard.waiting_receives)
         yield _gauge("trimaran_gateways_connected", "Gateways connected to the replica.", value=shard.gateways)
-        refused = _counter("trimaran_raft_connections_refused", "Connections refused at the Raft port.")
+        refused = _counter(
+            "trimaran_raft_connections_refused", "Connections refused at the Raft port. The node's log has the reasons."
+        )
         refused.add_metric([], shard.refused)
         yield refused
-        yield _gauge("trimaran_cluster_time_seconds", "The cluster's time.", value=shard.clock_ms / 1000)
+        yield _gauge(
+            "trimaran_cluster_time_seconds",
+            "The cluster's time, as of the last applied entry.",
+            value=shard.clock_ms / 1000,
+        )
         yield _gauge("trimaran_queues", "Number of queues.", value=shard.queues)
-        given_up = _counter("trimaran_given_up", "Messages dead-lettered in all queues.")
+        given_up = _counter(
+            "trimaran_given_up",
+            "Messages dead-lettered in all queues, including deleted ones. Every node reports the same value.",
+        )
         given_up.add_metric([], shard.given_up)
         yield given_up
 
@@ -169,19 +241,34 @@ class Scrape:
         if self.shard is not None:
             processes["shard-0"] = self.shard.process
         memory = _family("trimaran_process_resident_bytes", "Resident memory.", "process")
-        cpu = _counter("trimaran_process_cpu_seconds", "CPU time.", "process")
+        cpu = _counter("trimaran_process_cpu_seconds", "CPU time. A process can use at most one core.", "process")
         for name, process in processes.items():
             memory.add_metric([name], process.resident_bytes)
             cpu.add_metric([name], process.cpu_s)
         yield from (memory, cpu)
         lags = [((name,), process.loop_lag) for name, process in processes.items()]
-        yield _histogram("trimaran_event_loop_lag_seconds", "Event loop lag.", ("process",), lags)
+        yield _histogram(
+            "trimaran_event_loop_lag_seconds", "Event loop lag, sampled four times a second.", ("process",), lags
+        )
 
     def _requests(self) -> Iterator[Metric]:
-        requests = _counter("trimaran_http_requests", "HTTP requests.", "gateway", "route", "status")
-        refusals = _counter("trimaran_http_refusals", "Refusals by problem type.", "gateway", "problem")
-        connections = _family("trimaran_http_connections", "Client connections.", "gateway")
-        waiting = _family("trimaran_operations_waiting", "Operations in flight.", "gateway")
+        requests = _counter(
+            "trimaran_http_requests",
+            "HTTP requests. Status 499 means that the client disconnected. For SQS, the route is the action.",
+            "gateway",
+            "route",
+            "status",
+        )
+        refusals = _counter(
+            "trimaran_http_refusals",
+            "Rejected requests, by the last part of the error type, or by the SQS error name.",
+            "gateway",
+            "problem",
+        )
+        connections = _family("trimaran_http_connections", "Open client connections.", "gateway")
+        waiting = _family(
+            "trimaran_operations_waiting", "Operations that are waiting for the cluster's response.", "gateway"
+        )
         durations: list[tuple[tuple[str, ...], Histogram]] = []
         for name, own in sorted(self.gateways.items()):
             for route, statuses in own.requests.items():
@@ -213,15 +300,33 @@ class Scrape:
             counter = _counter(name, help_)
             counter.add_metric([], value)
             yield counter
-        yield _gauge("trimaran_scrub_ended_seconds", "End time of the last scrub pass.", value=own.ended_ms / 1000)
+        yield _gauge(
+            "trimaran_scrub_ended_seconds", "Cluster time at the end of the last scrub pass.", value=own.ended_ms / 1000
+        )
         yield _gauge("trimaran_scrub_ailing_nodes", "Nodes known to be damaged.", value=len(own.ailing))
-        yield _gauge("trimaran_scrub_disagreement", "1 if replicas' states differ.", value=own.disagreement is not None)
+        yield _gauge(
+            "trimaran_scrub_disagreement",
+            "1 if the replicas' states differ and no majority agrees.",
+            value=own.disagreement is not None,
+        )
 
     def _queues(self) -> Iterator[Metric]:
-        messages = _family("trimaran_queue_messages", "Messages by state.", "queue", "state")
-        sizes = _family("trimaran_queue_bytes", "Size of the queue's messages.", "queue")
-        ages = _family("trimaran_queue_oldest_seconds", "Age of the oldest ready message.", "queue")
-        events = _counter("trimaran_queue_events", "Message events in the queue.", "queue", "event")
+        messages = _family(
+            "trimaran_queue_messages", "Messages by state: ready, leased, delayed or dead.", "queue", "state"
+        )
+        sizes = _family("trimaran_queue_bytes", "Size of the bodies and properties of the queue's messages.", "queue")
+        ages = _family(
+            "trimaran_queue_oldest_seconds",
+            "How long the oldest ready message has been ready, or 0 if there is none.",
+            "queue",
+        )
+        events = _counter(
+            "trimaran_queue_events",
+            "Message events since the queue was created: sent, delivered, acked, nacked, lease_ended, expired, "
+            "given_up (dead-lettered), cancelled, dropped and purged. A change of leader does not reset them.",
+            "queue",
+            "event",
+        )
         for queue in self.queues:
             for state in ("ready", "leased", "delayed", "dead"):
                 messages.add_metric([queue.queue, state], getattr(queue, state))
@@ -234,8 +339,12 @@ class Scrape:
         yield _gauge("trimaran_queues_told", "Queues exported with per-queue metrics.", value=len(self.queues))
 
     def _dead_letter_queues(self) -> Iterator[Metric]:
-        targets = _family("trimaran_queue_dead_letter_target", "1 for a queue's dead-letter queue.", "queue", "target")
-        holders = _family("trimaran_queue_is_dead_letter_queue", "1 if it is another's dead-letter queue.", "queue")
+        targets = _family(
+            "trimaran_queue_dead_letter_target", "1 if target is the queue's dead-letter queue.", "queue", "target"
+        )
+        holders = _family(
+            "trimaran_queue_is_dead_letter_queue", "1 if another queue uses this one as its dead-letter queue.", "queue"
+        )
         for queue in self.queues:
             if queue.settings.dead_letter_queue is not None:
                 targets.add_metric([queue.queue, queue.settings.dead_letter_queue], 1)
@@ -245,9 +354,17 @@ class Scrape:
 
     def _stuck(self) -> Iterator[Metric]:
         """Export only stuck queues and schedules, whether or not they are among the first `QUEUES_MAX` by name."""
-        blocked = _family("trimaran_queue_blocked_seconds", "How long a FIFO group has been blocked.", "queue")
-        failures = _family("trimaran_queue_message_failures", "Failed deliveries of a failing message.", "queue")
-        schedules = _family("trimaran_schedule_failing", "1 if the schedule's last run failed.", "schedule")
+        blocked = _family(
+            "trimaran_queue_blocked_seconds", "How long a FIFO group has been blocked. Absent if none is.", "queue"
+        )
+        failures = _family(
+            "trimaran_queue_message_failures",
+            "Failed deliveries of a message that keeps failing. Absent if there is none.",
+            "queue",
+        )
+        schedules = _family(
+            "trimaran_schedule_failing", "1 if the schedule's last run failed. Absent otherwise.", "schedule"
+        )
         if self.shard is not None and self.shard.role == "leader":
             stuck, now_ms = self.problems.stuck, time.time_ns() // 1_000_000
             for name, message in islice(stuck.blocking.items(), QUEUES_MAX):

@@ -21,7 +21,7 @@ from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.raft.membership import ChangeRefusedError
 
-_REFUSALS: dict[str, tuple[int, str, str]] = {
+MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)
     "name_in_use": (409, "The name is in use", "Choose another name. To change an address, use PATCH."),
     "name_removed": (409, "The name was used before", "Choose a name that this cluster has never had."),
@@ -75,7 +75,7 @@ async def _change(
     try:
         await app[CLIENT].change_members(verb, name, address, timeout_ms=app[SETTINGS].request_timeout_ms)
     except ChangeRefusedError as refused:
-        status, title, remedy = _REFUSALS[refused.code]
+        status, title, remedy = MEMBERSHIP_REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
     return respond(request, MemberOut(name, address or UNSET))
 

@@ -66,4 +66,4 @@ def test_every_refusal_there_is_can_be_told() -> None:
     sources = [Path(module.__file__ or "").read_text() for module in (changes, leader, membership, gateways)]
     told = r'(?:ChangeRefusedError\(|ChangeAnswer\(question\.number,)\s*"(\w+)"'
     codes = {code for source in sources for code in re.findall(told, source)}
-    assert codes == set(members._REFUSALS)
+    assert codes == set(members.MEMBERSHIP_REFUSALS)

@@ -28,7 +28,7 @@ def test_every_alert_has_a_firing_and_a_silent_scenario() -> None:
 
 
 def test_alerts_use_only_documented_metrics() -> None:
-    """tests/api/test_metrics.py checks the documented list against the exported metrics."""
+    """The documented list is generated from the exported metrics."""
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     measured = set(re.findall(r"^\| `(trimaran_\w+)` \|", page, re.MULTILINE))
     named = {name for alert in ALERTS.values() for name in re.findall(r"\btrimaran_\w+", alert["expr"])}

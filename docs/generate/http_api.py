@@ -1,0 +1,146 @@
+"""http-api.md: every route and schema of the OpenAPI document, with roles and examples."""
+
+import json
+from collections.abc import Iterator
+from http import HTTPStatus
+from typing import Any
+
+from docs.generate import live
+from docs.generate.markup import anchor, codes, fenced, inline, prose, table
+from docs.generate.operator_examples import OPERATOR_EXAMPLES
+from docs.generate.schemas import Schema, describe, fields, type_of
+from trimaran.api.access.rights import ROLES, Right
+from trimaran.api.http.request import JSON
+from trimaran.api.openapi.document import document, template
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route
+from trimaran.api.routes import ROUTES
+
+_SECTIONS = {
+    "send": "Messages",
+    "receive": "Messages",
+    "settle": "Messages",
+    "messages": "Messages",
+    "transactions": "Messages",
+    "queues": "Queues",
+    "redrive": "Dead letters",
+    "publish": "Topics",
+    "topics": "Topics",
+    "schedules": "Schedules",
+    "registrations": "Producers and consumers",
+    "problems": "Monitoring",
+    "search": "Monitoring",
+    "flow": "Monitoring",
+    "holders": "Monitoring",
+    "health": "Monitoring",
+    "metrics": "Monitoring",
+    "access_keys": "Access keys and quotas",
+    "quotas": "Access keys and quotas",
+    "audit": "Access keys and quotas",
+    "cluster": "Cluster administration",
+    "members": "Cluster administration",
+    "upgrade": "Cluster administration",
+    "simple": "Simple API",
+}
+"""The section of each module of handlers, in the page's order. The remaining routes come last."""
+_OTHERS = "Other routes"
+_ROLES = {
+    "POST /v1/transactions": "`producer` to send and `consumer` to ack, nack or extend; or `manager` or `admin`",
+    "POST /v1/topics/{topic}/messages": "`producer`, `manager`, `admin`. A dry run also accepts the other roles",
+    "POST /": "depends on the action; see [SQS](../use/sqs.md) and [SNS](../use/sns.md)",
+}
+"""Routes whose required role depends on the request's body."""
+_WIDTH = 100
+
+
+def blocks() -> list[str]:
+    """Return the page."""
+    described = document(ROUTES)
+    sections: dict[str, list[Route]] = {heading: [] for heading in (*_SECTIONS.values(), _OTHERS)}
+    for route in ROUTES:
+        sections[_SECTIONS.get(route.handler.__module__.rpartition(".")[2], _OTHERS)].append(route)
+    examples: dict[tuple[str, str], Example] = {}
+    for example in (*OPERATOR_EXAMPLES, *live.examples()):
+        key = example.method.upper(), template(example.path, ROUTES)
+        if example.status < 400 and (key not in examples or (example.body and not examples[key].body)):
+            examples[key] = example
+    page = [
+        "# HTTP API",
+        prose("""Every node serves these routes, and describes them at `/openapi.json`.
+            [HTTP API basics](../use/http.md) explains encodings, retries and authentication, and [Errors](errors.md)
+            lists the error responses. An
+            [access key](../operate/access-keys.md) needs one of the listed roles, and a pattern that matches the queue
+            or topic. A `time` is an RFC 3339 string. The fields of each body are under [Schemas](#schemas)."""),
+    ]
+    for heading, routes in sections.items():
+        index = [(f"[`{each.method} {each.path}`]({anchor(_title(each))})", inline(each.summary)) for each in routes]
+        page += [f"## {heading}", table(("Route", "Purpose"), index)]
+        for route in routes:
+            page += _route(route, described["paths"][route.path][route.method.lower()])
+            if shown := examples.get((route.method, route.path)):
+                page += _example(shown)
+    page.append("## Schemas")
+    for name, schema in sorted(described["components"]["schemas"].items()):
+        page.append(f"### {name} object")
+        if name in ("Settings", "SettingsChange"):
+            page.append("[Queue settings](queue-settings.md) describes the settings.")
+        else:
+            page.append(prose(inline(schema.get("description", ""))))
+        page.append(fields(schema))
+    return page
+
+
+def _title(route: Route) -> str:
+    return f"{route.method} {'the root path' if route.path == '/' else route.path}"
+
+
+def _roles(route: Route) -> str:
+    if special := _ROLES.get(f"{route.method} {route.path}"):
+        return special
+    if route.right is Right.OPEN:
+        return "no key is needed"
+    roles = [role for role, rights in ROLES.items() if route.right in rights]
+    return "any" if len(roles) == len(ROLES) else codes(roles)
+
+
+def _route(route: Route, operation: Schema) -> Iterator[str]:
+    yield f"### {_title(route)}"
+    yield inline(route.summary) + "."
+    facts = [f"Role: {_roles(route)}"]
+    if request := operation.get("requestBody"):
+        optional = "" if request["required"] else " (optional)"
+        others = f". Also accepts {codes(route.other_request_types)}" if route.other_request_types else ""
+        facts.append(f"Request body: {type_of(request['content'][JSON]['schema'])}{optional}{others}")
+    for status in route.responses:
+        content = operation["responses"][str(status)].get("content")
+        facts.append(f"Response {status}" + (f": {type_of(content[JSON]['schema'])}" if content else ""))
+    yield "\n".join(f"- {fact}." for fact in facts)
+    rows = [
+        (
+            f"`{each['name']}`",
+            each["in"],
+            type_of(each["schema"]),
+            describe(each["name"], each["schema"], each.get("description", "")),
+        )
+        for each in operation["parameters"]
+    ]
+    yield table(("Parameter", "In", "Type", "Description"), rows)
+
+
+def _example(example: Example) -> Iterator[str]:
+    key = f"\nIdempotency-Key: {example.key}" if example.key else ""
+    status = f"{example.status} {HTTPStatus(example.status).phrase}"
+    for head, body in ((example.request_line + key, example.body), (status, example.response)):
+        yield fenced(head if body is None else f"{head}\n\n{_json(body)}", "text")
+
+
+def _json(value: Any, indent: str = "") -> str:
+    """Format JSON, keeping each value on one line if it fits. Long arrays are cut short."""
+    line, inner = json.dumps(value, ensure_ascii=False), indent + "  "
+    if len(indent + line) <= _WIDTH or not isinstance(value, dict | list):
+        return line
+    if isinstance(value, dict):
+        items, brackets = [f"{json.dumps(name)}: {_json(each, inner)}" for name, each in value.items()], "{}"
+    else:
+        items, brackets = [_json(each, inner) for each in value[:2]] + ["…"] * (len(value) > 2), "[]"
+    return f"{brackets[0]}\n" + ",\n".join(inner + item for item in items) + f"\n{indent}{brackets[1]}"

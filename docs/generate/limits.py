@@ -1,0 +1,111 @@
+"""limits.md: the limits that users meet, with the values of the constants that enforce them."""
+
+from docs.generate.markup import duration, prose, size, table
+from trimaran.api.aws.sns import checks as sns
+from trimaran.api.aws.sqs import batches as sqs_batches
+from trimaran.api.aws.sqs import message_format as sqs
+from trimaran.api.http.connection import HEAD_BYTES_MAX
+from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX
+from trimaran.api.native import message_format, publish
+from trimaran.cluster.raft.membership import MEMBERS_MAX
+from trimaran.node.config import Config
+from trimaran.storage import limits
+from trimaran.storage.settings import LIMITS
+
+_SECTIONS: dict[str, dict[str, int | str]] = {
+    "Cluster": {
+        "Nodes, including one that is joining as a replacement": MEMBERS_MAX,
+        "Queues": limits.QUEUES_MAX,
+        "Topics": limits.TOPICS_MAX,
+        "Schedules": limits.SCHEDULES_MAX,
+        "Registered producers and consumers": limits.REGISTRATIONS_MAX,
+        "Access keys": limits.ACCESS_KEYS_MAX,
+        "Name patterns of an access key": limits.ACCESS_PATTERNS_MAX,
+        "Quotas": limits.QUOTAS_MAX,
+    },
+    "Messages": {
+        "Body (`body_bytes_max` can lower it)": size(LIMITS["body_bytes_max"][1]),
+        "Attributes": message_format.ATTRIBUTES_MAX,
+        "Total size of the attributes": size(limits.PROPERTIES_BYTES_MAX),
+        "Characters in an attribute name": message_format.ATTRIBUTE_NAME_CHARACTERS_MAX,
+        "`key`": size(limits.KEY_BYTES_MAX),
+        "`group`": size(limits.GROUP_BYTES_MAX),
+        "`dedup_id`": size(limits.DEDUP_BYTES_MAX),
+        "`priority`": limits.PRIORITY_MAX,
+        "Delay": duration(limits.HOLD_MS_MAX),
+        "Name of a producer or consumer": size(limits.CONSUMER_BYTES_MAX),
+        "Reason of a nack": size(limits.REASON_BYTES_MAX),
+        "Note on a message": size(limits.NOTE_BYTES_MAX),
+    },
+    "Requests": {
+        "Messages or receipts in a send, receive, ack, nack or extend": limits.BATCH_MESSAGES_MAX,
+        "Body of a request with messages (`--request-bytes-max` can lower it)": size(Config().request_bytes_max),
+        "Body of a request without messages": size(REQUEST_BODY_BYTES_MAX),
+        "Request line and headers": size(HEAD_BYTES_MAX),
+        "Message bodies in one receive or one page": size(limits.RECEIVE_BYTES_MAX),
+        "Wait of a receive (long polling)": duration(limits.WAIT_MS_MAX),
+        "Steps in a transaction": limits.TRANSACTION_STEPS_MAX,
+        "Messages that a transaction settles and sends": limits.TRANSACTION_MESSAGES_MAX,
+        "Total size of the notes in a transaction": size(limits.TRANSACTION_NOTE_BYTES_MAX),
+    },
+    "Idempotency keys": {
+        "Time for which a key is remembered": duration(limits.KEY_WINDOW_MS),
+        f"The same, once an access key's records exceed {size(limits.KEYS_BYTES_SOFT_MAX)}": duration(
+            limits.KEY_WINDOW_MIN_MS
+        ),
+        "Total size of an access key's records": size(limits.KEYS_BYTES_MAX),
+    },
+    "Queues": {
+        "Tags": limits.TAGS_MAX,
+        "Queues in `dead_letters_from`": limits.SOURCES_MAX,
+        "Total size of the notes; the oldest notes of removed messages are deleted first": size(limits.NOTES_BYTES_MAX),
+        "Redrive tasks that are remembered": limits.REDRIVES_MAX,
+        "Destination queues of a redrive task": limits.REDRIVE_TARGETS_MAX,
+    },
+    "Topics": {
+        "Subscriptions of a topic": limits.SUBSCRIPTIONS_MAX,
+        "Messages in a publish, counted once for each destination queue": limits.PUBLISH_COPIES_MAX,
+        "Messages in a dry run": publish.DRY_RUN_MESSAGES_MAX,
+        "Characters in a routing key or pattern": limits.ROUTING_CHARACTERS_MAX,
+        "Words in a routing key or pattern": limits.ROUTING_WORDS_MAX,
+        "Total size of a topic's labels": size(limits.TOPIC_LABELS_BYTES_MAX),
+    },
+    "Filters": {
+        "Subscription filter": size(limits.FILTER_BYTES_MAX),
+        "Consumer filter": size(limits.CONSUMER_FILTER_BYTES_MAX),
+        "Distinct consumer filters in use on a queue": limits.FILTER_INDEXES_MAX,
+        "Keys": limits.FILTER_KEYS_MAX,
+        "Combinations of conditions": limits.FILTER_COMBINATIONS_MAX,
+        "Nesting depth": limits.FILTER_NESTING_MAX,
+        "Characters in a key, value or pattern": limits.FILTER_TEXT_CHARACTERS_MAX,
+        "Wildcards": limits.FILTER_STARS_MAX,
+        "Message body that a subscription filter can match": size(limits.FILTER_BODY_BYTES_MAX),
+        "Message body that a consumer filter can match": size(limits.INDEXING_BODY_BYTES_MAX),
+    },
+    "Schedules": {
+        "Interval": f"{duration(limits.SCHEDULE_EVERY_MS_MIN)} to {duration(limits.SCHEDULE_EVERY_MS_MAX)}",
+        "Message, including its attributes": size(limits.SCHEDULE_MESSAGE_BYTES_MAX),
+        "Missed runs that are sent when catching up": limits.SCHEDULE_CATCH_UP_MAX,
+        "Characters in a cron expression": limits.CRON_CHARACTERS_MAX,
+    },
+    "SQS and SNS": {
+        "SQS message with its attributes, or a whole batch": size(sqs.MESSAGE_BYTES_MAX),
+        "Attributes of an SQS message": sqs.ATTRIBUTES_MAX,
+        "Entries in an SQS batch": sqs_batches.ENTRIES_MAX,
+        "Entries in an SNS batch": sns.ENTRIES_MAX,
+        "Keys in an SNS filter policy": sns.FILTER_KEYS_MAX,
+    },
+}
+
+
+def blocks() -> list[str]:
+    """Return the page."""
+    page = [
+        "# Limits",
+        prose("""These limits are built in. [Queue settings](queue-settings.md) and [node settings](configuration.md)
+            have adjustable ones. An [error](errors.md) that a limit causes reports its value in `limit`."""),
+    ]
+    for heading, entries in _SECTIONS.items():
+        rows = [(name, value if isinstance(value, str) else f"{value:,}") for name, value in entries.items()]
+        page += [f"## {heading}", table(("Item", "Limit"), rows)]
+    return page

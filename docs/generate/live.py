@@ -1,0 +1,42 @@
+"""Records example responses and metric families from an in-process node with a fixed clock."""
+
+import asyncio
+from functools import cache
+from unittest.mock import patch
+
+from prometheus_client.core import Metric
+
+from tests.api.fake_client import gateway
+from trimaran.api.admin import metrics
+from trimaran.api.openapi.examples import EXAMPLES, Example
+
+
+@cache
+def examples() -> list[Example]:
+    """Run the examples of the OpenAPI document in order, and return them with the node's responses."""
+    return asyncio.run(_run_examples())
+
+
+async def _run_examples() -> list[Example]:
+    recorded = []
+    async with gateway() as node:
+        for example in EXAMPLES:
+            headers = {"Idempotency-Key": example.key} if example.key else {}
+            async with node.http.request(example.method, example.path, json=example.body, headers=headers) as response:
+                body = await response.json(content_type=None)
+            if response.status != example.status:
+                raise ValueError(f"{example.request_line} returned {response.status}, not {example.status}: {body}")
+            recorded.append(example._replace(response=body))
+    return recorded
+
+
+def metric_families() -> list[Metric]:
+    """Return the metric families of one scrape. Unlike its text, they have label names even without samples."""
+    with patch.object(metrics, "render", wraps=metrics.render) as render:
+        asyncio.run(_scrape())
+    return list(render.call_args.args[0].collect())
+
+
+async def _scrape() -> None:
+    async with gateway() as node, node.http.get("/metrics") as response:
+        response.raise_for_status()

@@ -1,0 +1,50 @@
+"""Examples for routes whose real responses vary or need several nodes. A test validates them against their schemas."""
+
+from trimaran.api.openapi.examples import Example
+
+_AT = "2023-11-14T22:13:20.000Z"
+_KEY_ID = "TRIEXAMPLEEXAMPLE234"
+_NEW_KEY = {"roles": ["producer"], "queues": ["orders*"], "note": "shop"}
+_KEY = {"id": _KEY_ID, **_NEW_KEY, "created": _AT}
+_QUOTA = {"pattern": "shop-*", "limits": {"queues": 50}}
+_USED = {"queues": 3, "topics": 0, "schedules": 1, "parties": 0}
+_CLUSTER = {
+    "node": "n1",
+    "nodes": [{"name": f"n{n}", "address": f"10.0.0.{n}:7800", "reachable": True, "role": "voter"} for n in (1, 2, 3)],
+    "shards": [{"shard": 0, "leader": "n1", "term": 2, "commit_index": 812, "applied_index": 812}],
+    "level": 8,
+}
+_DIGEST = {"shard": 0, "applied_index": 812, "digest": "5f1c9a7e03b2d846", "records": 57}
+_CHANGE = {
+    "timestamp": _AT,
+    "key": _KEY_ID,
+    "address": "10.0.0.9",
+    "what": "DELETE /v1/queues/{queue}",
+    "on": "orders",
+    "status": 204,
+    "refusal": "",
+    "times": 1,
+    "node": "n1",
+}
+_ADDRESS, _NEW_ADDRESS = {"address": "10.0.0.4:7800"}, {"address": "10.0.0.5:7800"}
+
+OPERATOR_EXAMPLES = (
+    Example("PUT /v1/quotas/shop-*", {"queues": 50}, 201, _QUOTA),
+    Example("GET /v1/quotas", response={"quotas": [{**_QUOTA, "used": _USED}]}),
+    Example("DELETE /v1/quotas/shop-*", status=204),
+    Example("GET /v1/audit?limit=1", response={"changes": [_CHANGE], "silent": []}),
+    Example("GET /v1/cluster", response=_CLUSTER),
+    Example("POST /v1/cluster/scrub", None, 202, {"asked_ms": 1_700_000_000_000}),
+    Example("GET /v1/cluster/digest", response={"node": "n1", "shards": [_DIGEST]}),
+    Example("PUT /v1/cluster/members/n4", _ADDRESS, response={"name": "n4", **_ADDRESS}),
+    Example("PATCH /v1/cluster/members/n4", _NEW_ADDRESS, response={"name": "n4", **_NEW_ADDRESS}),
+    Example("DELETE /v1/cluster/members/n4", response={"name": "n4"}),
+    Example("PUT /v1/cluster/level", {"level": 8}, response={"level": 8}),
+    Example("POST /v1/cluster/resync", {"source": "n1"}, 202, {"source": "n1", "nodes": ["n2", "n3"]}),
+    Example("POST /v1/keys", _NEW_KEY, 201, {**_KEY, "secret": "example-secret"}),
+    Example("GET /v1/keys", response={"keys": [_KEY]}),
+    Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),
+    Example(f"DELETE /v1/keys/{_KEY_ID}", status=204),
+    Example("GET /healthz", response={"status": "alive"}),
+    Example("GET /readyz", response={"status": "ready"}),
+)

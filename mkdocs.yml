@@ -1,0 +1,95 @@
+site_name: Trimaran
+site_description: A durable message queue, replicated with Raft
+strict: true
+use_directory_urls: false
+exclude_docs: /generate/
+
+theme:
+  name: material
+  font: false  # system fonts: none are fetched from other hosts
+  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
+
+markdown_extensions:
+  - toc: {permalink: true, toc_depth: 3}
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+
+# In strict mode, every warning fails the build.
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Home: index.md
+  - Start:
+      - start/quickstart.md
+      - start/concepts.md
+      - start/guarantees.md
+      - start/comparison.md
+  - Use:
+      - use/queues.md
+      - use/http.md
+      - use/ordering.md
+      - use/dead-letters.md
+      - use/message-lifetime.md
+      - use/topics.md
+      - use/filters.md
+      - use/schedules.md
+      - use/transactions.md
+      - use/producers-and-consumers.md
+      - use/python.md
+      - use/tasks.md
+      - use/testing.md
+      - use/sqs.md
+      - use/sns.md
+      - Integrations:
+          - use/celery.md
+          - use/django.md
+          - use/dramatiq.md
+          - use/taskiq.md
+          - use/fastapi.md
+          - use/laravel.md
+          - use/spring.md
+          - use/sqs-consumer.md
+          - use/keda.md
+          - use/terraform.md
+  - Operate:
+      - operate/install.md
+      - operate/deploy.md
+      - operate/containers.md
+      - operate/load-balancers.md
+      - operate/tls.md
+      - operate/access-keys.md
+      - operate/quotas.md
+      - operate/checklist.md
+      - operate/monitoring.md
+      - operate/console.md
+      - operate/membership.md
+      - operate/recovery.md
+      - operate/upgrading.md
+      - operate/runbooks.md
+  - Reference:
+      - reference/configuration.md
+      - reference/cli.md
+      - reference/http-api.md
+      - reference/python-api.md
+      - reference/queue-settings.md
+      - reference/errors.md
+      - reference/limits.md
+      - reference/metrics.md
+      - reference/input.md
+      - reference/compatibility.md
+  - Internals:
+      - internals/architecture.md
+      - internals/replication.md
+      - internals/storage.md
+      - internals/queue-engine.md
+      - internals/security-model.md
+      - internals/performance.md
+      - internals/testing.md
+      - internals/fault-injection.md

@@ -1,0 +1,39 @@
+"""The generated reference pages are current, and list no former names."""
+
+import re
+
+import pytest
+
+from docs.generate.metrics import LEGACY_METRICS
+from docs.generate.operator_examples import OPERATOR_EXAMPLES
+from docs.generate.pages import DIRECTORY, PAGES, render
+from tests.api.validated_requests import validator
+from trimaran.api.openapi.document import document, template
+from trimaran.api.routes import ROUTES
+from trimaran.cli.terminal.legacy_flags import RENAMED_FLAGS
+from trimaran.node.config import LEGACY_SETTINGS, RENAMED_SETTINGS
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_reference_page_is_current(name):
+    committed = (DIRECTORY / name).read_text(encoding="utf-8")
+    assert committed.splitlines() == render(name).splitlines(), f"docs/reference/{name} is stale: run `make reference`"
+
+
+def test_reference_lists_no_former_names():
+    flags = [flag for renamed in RENAMED_FLAGS.values() for flag in renamed]
+    former = {*LEGACY_SETTINGS, *RENAMED_SETTINGS, *LEGACY_METRICS, *flags, "former_type", "GiveUp", "send_all"}
+    for name in PAGES:
+        assert not former & set(re.findall(r"[\w-]+", (DIRECTORY / name).read_text(encoding="utf-8"))), name
+
+
+def test_operator_examples_match_their_schemas():
+    paths = document(ROUTES)["paths"]
+    for example in OPERATOR_EXAMPLES:
+        operation = paths[template(example.path, ROUTES)][example.method]
+        response = operation["responses"][str(example.status)]
+        for described, body in ((operation.get("requestBody", {}), example.body), (response, example.response)):
+            if "content" in described:
+                validator(described["content"]["application/json"]["schema"]).validate(body)
+            else:
+                assert body is None, example.request_line
