@@ -1,4 +1,4 @@
-"""What all tests share."""
+"""Settings shared by all tests."""
 
 from __future__ import annotations
 
@@ -13,6 +13,6 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 # A shell starts background jobs with Ctrl-C ignored, and the programs that tests interrupt would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# How long inputs take to be made says how busy the machine is, not whether the code is right.
+# The time that generating inputs takes depends on machine load, and says nothing about correctness.
 settings.register_profile("any-machine", suppress_health_check=[HealthCheck.too_slow], deadline=None)
 settings.load_profile("any-machine")

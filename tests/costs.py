@@ -1,4 +1,4 @@
-"""What work costs, whatever the machine does beside."""
+"""Measures the cost of code independently of machine load."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 
 def calls(work: Callable[[], object]) -> int:
-    """How many functions are called and left. NB: loops inside of C are not seen."""
+    """Return the number of function calls and returns. Loops inside C code are not counted."""
     count = 0
 
     def counted(*_: object) -> None:

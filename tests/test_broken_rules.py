@@ -31,43 +31,43 @@ BASES = {Variant.replica, Variant.disk}
 OWN_CLASSES = ENGINE_PARTS | {kind for rule in SIMULATION.values() for kind in (rule.replica, rule.disk)} - BASES
 
 
-def misfit(there: Any, instead: Any) -> str | None:
-    """Why `instead` cannot be called as what was `there`, if both are functions."""
-    if not (inspect.isfunction(there) and inspect.isfunction(instead)):
+def signature_mismatch(original: Any, replacement: Any) -> str | None:
+    """Return why `replacement` cannot be called like `original`, if both are functions."""
+    if not (inspect.isfunction(original) and inspect.isfunction(replacement)):
         return None
-    signature, kinds = inspect.signature(instead), inspect.Parameter
-    asked = inspect.signature(there).parameters.values()
-    named = {each.name: None for each in asked if each.kind is kinds.KEYWORD_ONLY}
-    positional = [each for each in asked if each.kind in (kinds.POSITIONAL_ONLY, kinds.POSITIONAL_OR_KEYWORD)]
+    signature, kinds = inspect.signature(replacement), inspect.Parameter
+    parameters = inspect.signature(original).parameters.values()
+    named = {each.name: None for each in parameters if each.kind is kinds.KEYWORD_ONLY}
+    positional = [each for each in parameters if each.kind in (kinds.POSITIONAL_ONLY, kinds.POSITIONAL_OR_KEYWORD)]
     for count in {len(positional), sum(each.default is kinds.empty for each in positional)}:
         try:
             signature.bind(*[None] * count, **named)
         except TypeError as error:
-            return f"{instead} takes the place of {there}: {error}"
+            return f"{replacement} takes the place of {original}: {error}"
     return None
 
 
 @pytest.mark.parametrize("rule", SIMULATION.values(), ids=SIMULATION)
-def test_what_the_simulation_replaces_is_there(rule: Variant) -> None:
+def test_simulation_bugs_patch_existing_names(rule: Variant) -> None:
     assert rule != Variant(), "it breaks nothing"
     for place, names in rule.patches.items():
-        for name, instead in names.items():
+        for name, replacement in names.items():
             assert hasattr(place, name), f"{place} has no {name} any more"
-            assert misfit(getattr(place, name), instead) is None
+            assert signature_mismatch(getattr(place, name), replacement) is None
 
 
 @pytest.mark.parametrize("kind", sorted(OWN_CLASSES, key=lambda kind: kind.__name__))
-def test_what_a_class_of_its_own_replaces_is_there(kind: type) -> None:
+def test_bug_subclasses_override_existing_methods(kind: type) -> None:
     (base,) = kind.__bases__
     replaced = [name for name, value in vars(kind).items() if inspect.isfunction(value) and name != "__init__"]
     assert replaced or "__init__" in vars(kind), "it breaks nothing"
     for name in replaced:
         assert hasattr(base, name), f"{base} has no {name} any more"
-        assert misfit(getattr(base, name), vars(kind)[name]) is None
+        assert signature_mismatch(getattr(base, name), vars(kind)[name]) is None
 
 
 @pytest.mark.parametrize("kind", sorted(ENGINE_PARTS, key=lambda kind: kind.__name__))
-def test_what_a_broken_engine_reads_or_sets_of_itself_is_there(kind: type) -> None:
+def test_engine_bugs_use_existing_attributes(kind: type) -> None:
     tree = ast.parse(textwrap.dedent(inspect.getsource(kind)))
     own = {f"self.{name}" for name, value in vars(kind).items() if isinstance(value, bool)}
     chains = {ast.unparse(node) for node in ast.walk(tree) if isinstance(node, ast.Attribute)} - own
@@ -76,7 +76,7 @@ def test_what_a_broken_engine_reads_or_sets_of_itself_is_there(kind: type) -> No
 
 
 def has(thing: object, chain: str) -> bool:
-    """Whether `chain`, a name with attributes, can be followed from `thing`."""
+    """Return whether the dotted attribute path `chain` can be resolved from `thing`."""
     for name in chain.split(".")[1:]:
         if not hasattr(thing, name):
             return False
@@ -85,7 +85,7 @@ def has(thing: object, chain: str) -> bool:
 
 
 def places() -> Iterator[Any]:
-    """All that a node consists of: its modules, and their classes."""
+    """Yield every module and class that a deliberate bug might patch."""
     for package in (storage, cluster):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             importlib.import_module(found.name)
@@ -105,7 +105,7 @@ def changed(before: Places) -> Places:
 
 
 @pytest.mark.parametrize("breaks", CHAOS.values(), ids=CHAOS)
-def test_what_the_real_nodes_replace_is_there(breaks: Callable[[], None]) -> None:
+def test_chaos_bugs_patch_existing_names(breaks: Callable[[], None]) -> None:
     before = {place: dict(vars(place)) for place in places()}
     try:
         breaks()
@@ -119,6 +119,6 @@ def test_what_the_real_nodes_replace_is_there(breaks: Callable[[], None]) -> Non
                     delattr(place, name)
     assert found, "it breaks nothing"
     for place, names in found.items():
-        for name, instead in names.items():
+        for name, replacement in names.items():
             assert name in before[place], f"{place} has no {name} any more"
-            assert misfit(before[place][name], instead) is None
+            assert signature_mismatch(before[place][name], replacement) is None

@@ -30,7 +30,7 @@ FILES_MAX = 25
 
 
 def imports(path: Path) -> set[str]:
-    """Modules that are imported; of `from a import b` both `a` and `a.b`, which may be one."""
+    """Return the imported modules. `from a import b` gives both `a` and `a.b`, because `b` may be a module."""
     found: set[str] = set()
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
@@ -63,7 +63,7 @@ def test_imports_point_down(path: Path) -> None:
 
 
 def loaded(node: ast.AST) -> Iterator[str]:
-    """Names that are imported when the code runs, and not for their types alone."""
+    """Return the names imported at run time, without those imported only for type checking."""
     if isinstance(node, ast.Import):
         yield from (name.name for name in node.names)
     elif isinstance(node, ast.ImportFrom):
@@ -73,7 +73,7 @@ def loaded(node: ast.AST) -> Iterator[str]:
             yield from loaded(child)
 
 
-def test_imports_run_in_no_circle_among_files_or_among_the_folders_of_a_floor() -> None:
+def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
     places = {path: place_of(path) for path in SOURCES}
     modules = {".".join(("trimaran", *place)).removesuffix(".__init__"): place for place in places.values()}
     files, folders = defaultdict(set), defaultdict(set)
@@ -84,7 +84,7 @@ def test_imports_run_in_no_circle_among_files_or_among_the_folders_of_a_floor() 
                 folders[place[:2]] |= {other[:2]} - {place[:2]}
     assert ("storage", "log") in folders["storage", "database"]
     for graph in (files, folders):
-        TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the circle
+        TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
 
 def test_storage_work_has_no_import_cycle_even_for_types() -> None:
@@ -93,7 +93,7 @@ def test_storage_work_has_no_import_cycle_even_for_types() -> None:
     TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
 
-def test_the_unit_of_work_knows_no_rules() -> None:
+def test_unit_of_work_does_not_import_the_rules() -> None:
     shared = [path for path in SOURCES if path.parent == ROOT / "storage" / "work"]
     assert shared
     assert not [path for path in shared if any(name.startswith("trimaran.storage.rules") for name in imports(path))]
@@ -106,12 +106,12 @@ def test_the_unit_of_work_knows_no_rules() -> None:
         ("pysyncobj", {"cluster/raft/pysyncobj_adapter.py"}),
     ],
 )
-def test_a_library_has_one_door(library: str, homes: set[str]) -> None:
+def test_library_is_imported_only_by_its_adapter(library: str, homes: set[str]) -> None:
     assert {str(path.relative_to(ROOT)) for path in SOURCES if library in tops(path)} <= homes
 
 
-def test_access_does_not_know_the_apis() -> None:
-    """Whoever comes by any of them is let in by the same rules."""
+def test_access_control_does_not_import_the_apis() -> None:
+    """All APIs share the same access control."""
     known = {name for path in (ROOT / "api/access").glob("*.py") for name in imports(path)}
     assert not [name for name in known if name.startswith(("trimaran.api.aws", "trimaran.api.native"))]
 
@@ -120,7 +120,7 @@ def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
     assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api", "node"}
 
 
-def test_the_client_does_without_the_node() -> None:
+def test_client_does_not_import_the_server() -> None:
     floors = {f"trimaran.{layer}" for layer in LAYERS}
     sources = [path for folder in ("client", "tasks") for path in (ROOT / "trimaran" / folder).glob("*.py")]
     found = {name for path in sources for name in imports(path)}
@@ -141,7 +141,7 @@ BARE = re.compile(
 
 
 def test_every_module_has_one_name() -> None:
-    """Without `trimaran.` before it, it would be another module, with classes and variables of its own."""
+    """A module imported without the `trimaran.` prefix would be a second copy, with its own classes and state."""
     bare = [
         f"{path.relative_to(ROOT)}: {found[0].strip()}"
         for path in [*SOURCES, *OTHERS]
@@ -151,12 +151,12 @@ def test_every_module_has_one_name() -> None:
     assert not bare, "say `trimaran.` before it"
 
 
-def test_no_folder_is_crowded() -> None:
+def test_folder_size_is_limited() -> None:
     folders = [path.parent for path in SOURCES if path.name != "__init__.py"]
     assert {str(folder.relative_to(ROOT)) for folder in folders if folders.count(folder) > FILES_MAX} == set()
 
 
-def test_every_python_is_started_without_the_current_folder() -> None:
+def test_subprocesses_do_not_import_from_the_current_directory() -> None:
     homes = {str(path.relative_to(ROOT)) for path in SOURCES if "sys.executable" in path.read_text()}
     assert homes == {"cluster/runtime/process.py"}
     assert "-P" in python("a.module")

@@ -1,4 +1,4 @@
-"""`make bench-versus`: what needs no peer."""
+"""The parts of `make bench-versus` that run without the other systems."""
 
 from pathlib import Path
 from xml.etree import ElementTree
@@ -24,7 +24,7 @@ def found() -> Found:
     }
 
 
-def test_a_page_gets_new_figures_and_keeps_its_text(tmp_path: Path, found: Found) -> None:
+def test_report_replaces_the_results_and_keeps_the_page_text(tmp_path: Path, found: Found) -> None:
     page = tmp_path / "performance.md"
     page.write_text(f"before\n{BEGIN}old\n{END}after\n")
     for _ in range(2):
@@ -38,12 +38,12 @@ def test_a_page_gets_new_figures_and_keeps_its_text(tmp_path: Path, found: Found
     assert ElementTree.parse(tmp_path / "performance.svg").getroot().tag.endswith("svg")
 
 
-def test_one_system_alone_is_compared_with_none(found: Found) -> None:
+def test_report_of_a_single_system_has_no_comparison(found: Found) -> None:
     del found["Trimaran 1.0"]
     assert "×" not in tables(found, LOADS)
 
 
-def test_answers_may_come_in_pieces() -> None:
+def test_protocol_parsers_handle_fragmented_responses() -> None:
     of_nats, of_rabbitmq = nats.Connection(), rabbitmq.Connection()
     deliver = rabbitmq.short(b"tag") + (7).to_bytes(8, "big") + b"\0" + rabbitmq.short(b"") + rabbitmq.short(b"q")
     pushed = rabbitmq.call(rabbitmq.DELIVER, deliver) + rabbitmq.frame(rabbitmq.BODY, 1, b"a\r\nbody")

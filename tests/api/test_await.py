@@ -1,4 +1,4 @@
-"""Who waits for a message hears of its end when it comes, whatever it is."""
+"""Awaiting a message returns its final state, whichever it is, as soon as it is reached."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def deleted(client: AsyncTestClient) -> None:
         (deleted, None),
     ],
 )
-async def test_who_waits_hears_of_the_end(
+async def test_await_returns_the_final_state(
     client: AsyncTestClient, end: Callable[[AsyncTestClient], Awaitable[Any]], told: dict[str, str] | None
 ) -> None:
     await client.queue("jobs").send("a", key="k", ttl=10)
@@ -94,7 +94,7 @@ async def test_who_waits_hears_of_the_end(
     assert len(endings(client)) == 0
 
 
-async def test_who_has_waited_for_long_enough_hears_how_it_is(client: AsyncTestClient) -> None:
+async def test_await_returns_the_current_state_on_timeout(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     asked = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
     await waiting(client)
@@ -103,7 +103,7 @@ async def test_who_has_waited_for_long_enough_hears_how_it_is(client: AsyncTestC
     assert await client.request("GET", f"{JOBS}/await?message_id=1") == {"message_id": 1, "state": "ready"}
 
 
-async def test_nobody_is_kept_for_who_has_gone(client: AsyncTestClient) -> None:
+async def test_await_waiter_is_removed_when_the_client_disconnects(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     asked = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
     await waiting(client)
@@ -111,7 +111,7 @@ async def test_nobody_is_kept_for_who_has_gone(client: AsyncTestClient) -> None:
     await waiting(client, 0)
 
 
-async def test_what_cannot_be_waited_for_is_said_at_once(client: AsyncTestClient) -> None:
+async def test_await_fails_immediately_if_it_cannot_wait(client: AsyncTestClient) -> None:
     for which in ("message_id=7", "key=none"):
         with pytest.raises(NotFound):
             await client.request("GET", f"{JOBS}/await?{which}&wait_ms=20000")
@@ -120,7 +120,7 @@ async def test_what_cannot_be_waited_for_is_said_at_once(client: AsyncTestClient
             await client.request("GET", f"{JOBS}/await?{which}")
 
 
-async def test_notes_and_unique_messages_that_make_no_sense_are_refused(client: AsyncTestClient) -> None:
+async def test_invalid_notes_and_unique_messages_are_rejected(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     (message,) = await client.queue("jobs").receive_batch()
     for receipt, note, said in ((message.receipt, "x" * 65537, "65536"), ("other", "", "among the receipts")):
@@ -130,7 +130,7 @@ async def test_notes_and_unique_messages_that_make_no_sense_are_refused(client: 
         await client.request("POST", f"{JOBS}/messages", {"body": "a", "unique": True})
 
 
-async def test_a_transaction_leaves_notes_or_does_not(client: AsyncTestClient) -> None:
+async def test_transaction_stores_notes_only_if_it_commits(client: AsyncTestClient) -> None:
     jobs = client.queue("jobs")
     await jobs.send_batch(["a", "b"])
     first, second = await jobs.receive_batch(2)
@@ -144,7 +144,7 @@ async def test_a_transaction_leaves_notes_or_does_not(client: AsyncTestClient) -
     assert (await client.request("GET", f"{JOBS}/await?message_id=1"))["note"] == "done"
 
 
-async def test_a_receive_that_is_repeated_may_wait_for_another_time(client: AsyncTestClient) -> None:
+async def test_receive_retry_may_use_a_different_wait_time(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     asked = [
         await client.request("POST", f"{JOBS}/receive", {"max": 1, "wait_ms": wait_ms}, once="mine")

@@ -1,4 +1,4 @@
-"""Traces and CloudEvents go along with messages: what comes in by a header or an envelope is seen by who receives."""
+"""Trace context and CloudEvents attributes, from headers or an envelope, reach the consumer with the message."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def send_event(node: Gateway, data: bytes, content_type: str = "applicatio
 # --- traces -----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_trace_goes_along_with_every_message_that_names_none(node: Gateway) -> None:
+async def test_trace_context_is_added_to_messages_without_one(node: Gateway) -> None:
     own = PARENT.replace("0af7", "1111")
     batch = {"messages": [{"body": "a", "attributes": {"b": 1}}, {"body": "c", "attributes": {"traceparent": own}}]}
     await ask(node, "POST", SEND, batch, traceparent=PARENT, tracestate="vendor=1")
@@ -40,7 +40,7 @@ async def test_a_trace_goes_along_with_every_message_that_names_none(node: Gatew
     assert seen[2:] == [{"b": 1, "traceparent": PARENT}, {"traceparent": own}]
 
 
-async def test_a_trace_goes_along_with_what_is_published(node: Gateway) -> None:
+async def test_trace_context_is_added_to_published_messages(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/topics/shop", {})
     await ask(node, "PUT", "/v1/topics/shop/subscriptions/all", {"queue": "jobs"})
     await ask(node, "POST", "/v1/topics/shop/messages", {"body": "a"}, traceparent=PARENT)
@@ -58,12 +58,12 @@ async def test_a_trace_goes_along_with_what_is_published(node: Gateway) -> None:
         PARENT.replace("0af7651916cd43dd8448eb211c80319c", "0" * 32),
     ],
 )
-async def test_what_is_no_trace_is_ignored(node: Gateway, parent: str) -> None:
+async def test_trace_context_that_is_invalid_is_ignored(node: Gateway, parent: str) -> None:
     assert (await ask(node, "POST", SEND, {"body": "a"}, traceparent=parent, tracestate="v=1")).status == 201
     assert (await received(node))[0]["attributes"] == {}
 
 
-async def test_a_trace_never_makes_a_send_fail(node: Gateway) -> None:
+async def test_trace_context_never_makes_a_send_fail(node: Gateway) -> None:
     full = {"body": "a", "attributes": {f"a{number}": 1 for number in range(64)}}
     assert (await ask(node, "POST", SEND, full, traceparent=PARENT)).status == 201
     assert "traceparent" not in (await received(node))[0]["attributes"]
@@ -74,7 +74,7 @@ async def test_a_trace_never_makes_a_send_fail(node: Gateway) -> None:
 # --- events -----------------------------------------------------------------------------------------------------------
 
 
-async def test_an_event_is_the_same_message_in_whatever_mode_it_came(node: Gateway) -> None:
+async def test_cloud_event_gives_the_same_message_in_every_mode(node: Gateway) -> None:
     await send_event(node, b'{"item": "sloop"}', ce_subject="caf%C3%A9 %25", ce_size="3", ce_urgent="true")
     more = {"subject": "café %", "size": 3, "urgent": True, "dataschema": None}
     event = json.dumps({**EVENT, **more, "datacontenttype": "application/json"})[:-1] + ', "data": {"item": "sloop"}}'
@@ -99,7 +99,7 @@ async def test_an_event_is_the_same_message_in_whatever_mode_it_came(node: Gatew
         ("image/png", b"\x00\xff", "body_base64", "AP8="),
     ],
 )
-async def test_text_comes_as_text_and_bytes_as_bytes(
+async def test_cloud_event_data_stays_text_or_bytes(
     node: Gateway, content_type: str, data: bytes, member: str, value: str
 ) -> None:
     assert (await send_event(node, data, content_type)).status == 201
@@ -119,13 +119,13 @@ async def test_text_comes_as_text_and_bytes_as_bytes(
         ({"data_base64": "YQ=="}, "body", "a"),
     ],
 )
-async def test_data_of_a_structured_event(node: Gateway, more: dict[str, Any], member: str, value: str) -> None:
+async def test_structured_event_data(node: Gateway, more: dict[str, Any], member: str, value: str) -> None:
     assert (await ask(node, "POST", SEND, json.dumps({**EVENT, **more}).encode(), form=STRUCTURED)).status == 201
     (message,) = await received(node)
     assert message[member] == value
 
 
-async def test_an_event_is_sent_once_where_there_is_a_window_and_goes_to_its_group(node: Gateway) -> None:
+async def test_cloud_event_is_deduplicated_within_the_window_and_gets_its_group(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/q.fifo", {"fifo": True, "dedup_window_ms": 60_000})
     path = "/v1/queues/q.fifo/messages"
     for number, source in enumerate(("/shop", "/shop", "/" + "x" * 200, "/" + "x" * 200, "/a b")):
@@ -137,7 +137,7 @@ async def test_an_event_is_sent_once_where_there_is_a_window_and_goes_to_its_gro
     assert len(page[1]["dedup_id"]) == len(page[2]["dedup_id"]) == 64
 
 
-async def test_another_event_under_the_same_idempotency_key_is_refused(node: Gateway) -> None:
+async def test_cloud_event_that_differs_under_the_same_idempotency_key_is_rejected(node: Gateway) -> None:
     first = await send_event(node, b"{}", Idempotency_Key="k")
     again = await send_event(node, b"{}", Idempotency_Key="k")
     assert first.document == again.document
@@ -177,7 +177,9 @@ def without(name: str) -> bytes:
         (b"[%s]" % b",".join([json.dumps(EVENT).encode()] * 1001), BATCH, "$"),
     ],
 )
-async def test_what_is_no_event_is_named_and_nothing_is_sent(node: Gateway, data: bytes, form: str, field: str) -> None:
+async def test_invalid_cloud_event_is_rejected_and_nothing_is_sent(
+    node: Gateway, data: bytes, form: str, field: str
+) -> None:
     asked = len(node.client.asked)
     refused = await ask(node, "POST", SEND, data, form=form)
     assert (refused.status, refused["field"]) == (400, field)
@@ -194,7 +196,7 @@ async def test_what_is_no_event_is_named_and_nothing_is_sent(node: Gateway, data
         ({"ce_subject": "%00"}, None),
     ],
 )
-async def test_headers_of_an_event_are_checked(node: Gateway, headers: dict[str, str], field: str | None) -> None:
+async def test_cloud_event_headers_are_validated(node: Gateway, headers: dict[str, str], field: str | None) -> None:
     answer = await send_event(node, b"{}", **headers)
     assert (answer.status, answer.document.get("field")) == ((400, field) if field else (201, None))
 

@@ -1,4 +1,4 @@
-"""Within a queue, messages are found by what is in them, and consumers by what they hold."""
+"""Searching within a queue: messages by their content, and consumers by their leases."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def find(node: Gateway, text: str, after: int = 0) -> tuple[list[int], Any
     return [each["message_id"] for each in found["messages"]], found.document.get("after")
 
 
-async def test_bodies_keys_and_attributes_are_searched_and_nothing_is_touched(node: Gateway) -> None:
+async def test_content_search_covers_bodies_keys_and_attributes_and_changes_nothing(node: Gateway) -> None:
     messages = [
         {"body": "for Zoë"},
         {"body": json.dumps({"to": "Zoë"}), "delay_ms": 60_000},
@@ -48,7 +48,7 @@ async def test_bodies_keys_and_attributes_are_searched_and_nothing_is_touched(no
         (search, "FOUND_MAX"),
     ],
 )
-async def test_a_search_stops_at_each_limit_and_goes_on_without_a_miss(
+async def test_content_search_stops_at_each_limit_and_resumes_without_gaps(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, module: object, limit: str
 ) -> None:
     for _ in range(4):
@@ -63,7 +63,7 @@ async def test_a_search_stops_at_each_limit_and_goes_on_without_a_miss(
     assert found == [1, 3, 4, 6, 7, 9, 10, 12]
 
 
-async def test_the_command_searches_to_the_end(
+async def test_content_search_command_continues_to_the_end(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(search, "QUERIES_MAX", 1)
@@ -75,7 +75,7 @@ async def test_the_command_searches_to_the_end(
     assert await asyncio.to_thread(run, ["find", "thread", *flags]) == 1
 
 
-async def test_holders_are_counted_wherever_their_messages_are(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lease_holders_are_counted_across_the_whole_queue(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     await ask(node, "PUT", "/v1/queues/other", {})
     for queue, consumer, count in (("jobs", "old", 200), ("other", "else", 1), ("jobs", "new", 2), ("jobs", "old", 1)):
         await send(node, queue, *["x"] * count)
@@ -91,7 +91,7 @@ async def test_holders_are_counted_wherever_their_messages_are(node: Gateway, mo
 @pytest.mark.parametrize(
     ("role", "queues", "status"), [("consumer", "jobs", 200), ("consumer", "x*", 403), ("producer", "*", 403)]
 )
-async def test_only_who_may_read_the_messages_searches_them(role: str, queues: str, status: int) -> None:
+async def test_content_search_needs_permission_to_read_messages(role: str, queues: str, status: int) -> None:
     async with keyed_gateway() as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         make_key(node, "A" * 20, "secret", "admin")

@@ -1,4 +1,4 @@
-"""What became of a message is told as far as the access key may see it."""
+"""A message's final state reveals only the queues that the access key may see."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.api.validated_requests import ask
 ADMIN, MINE, SECRET = "TRIMADMINADMINADMIN1", "TRIMINEMINEMINEMIN01", "s" * 40
 
 
-async def test_where_a_message_went_is_told_to_those_who_may_see_that_queue() -> None:
+async def test_final_state_names_the_target_queue_only_to_keys_that_may_see_it() -> None:
     async with keyed_gateway() as node:
         make_key(node, ADMIN, SECRET, "admin")
         make_key(node, MINE, SECRET, "consumer", "a-*")

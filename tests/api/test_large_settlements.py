@@ -1,4 +1,4 @@
-"""A large nack, ack or extend is carried out in pieces, and stays one request for whoever sends it."""
+"""A large nack, ack or extend is split into several operations, but remains one request for the client."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def held(node: Gateway) -> list[str]:
     return [message["receipt"] for message in found["messages"]]
 
 
-async def test_its_pieces_count_once_towards_a_quota(node: Gateway, held: list[str]) -> None:
+async def test_large_settlement_counts_once_towards_a_quota(node: Gateway, held: list[str]) -> None:
     await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": [held[0], held[-1]]})
     assert (await ask(node, "PUT", "/v1/quotas/jobs", {"requests_per_s": 1})).status == 201
     answer = await ask(node, "POST", NACK, {"receipts": held})
@@ -36,7 +36,7 @@ async def test_its_pieces_count_once_towards_a_quota(node: Gateway, held: list[s
     assert pieces == [NACKS_PER_OPERATION, NACKS_PER_OPERATION, 1]
 
 
-async def test_one_that_fails_half_way_is_finished_under_its_key(
+async def test_large_settlement_that_fails_halfway_is_completed_by_an_idempotent_retry(
     node: Gateway, held: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     submit = node.client.submit
@@ -57,7 +57,7 @@ async def test_one_that_fails_half_way_is_finished_under_its_key(
 
 @pytest.fixture
 async def scattered(node: Gateway) -> list[str]:
-    """Receipts of which no two are neighbours: one more than a piece has."""
+    """Return non-adjacent receipts, one more than fit into one operation."""
     count = 2 * (CLAIMS_PER_OPERATION + 1)
     await send(node, "jobs", *"x" * count)
     found = await ask(node, "POST", "/v1/queues/jobs/receive", {"max": count})
@@ -65,7 +65,7 @@ async def scattered(node: Gateway) -> list[str]:
 
 
 @pytest.mark.parametrize(("verb", "more"), [("ack", {}), ("extend", {"lease_ms": 60_000})])
-async def test_scattered_receipts_go_in_pieces_each_with_its_notes(
+async def test_scattered_receipts_are_split_together_with_their_notes(
     node: Gateway, scattered: list[str], verb: str, more: dict[str, int]
 ) -> None:
     notes = {scattered[0]: "first", scattered[-1]: "last"}

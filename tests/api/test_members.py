@@ -1,4 +1,4 @@
-"""Members over HTTP: what is asked of the cluster, and how refusals are told."""
+"""Membership over HTTP: the requests passed to the cluster, and the error responses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from trimaran.cluster.raft.membership import ChangeRefusedError
     ("method", "verb", "content"),
     [("PUT", "add", {"address": "n4:1"}), ("PATCH", "move", {"address": "[::1]:7"}), ("DELETE", "remove", None)],
 )
-async def test_each_change_is_asked_for(node: Gateway, method: str, verb: str, content: dict[str, str] | None) -> None:
+async def test_membership_changes_are_passed_to_the_cluster(
+    node: Gateway, method: str, verb: str, content: dict[str, str] | None
+) -> None:
     answer = await ask(node, method, "/v1/cluster/members/n4", content)
     assert answer.status == 200
     assert answer.document == {"name": "n4", **(content or {})}
@@ -39,7 +41,7 @@ async def test_each_change_is_asked_for(node: Gateway, method: str, verb: str, c
         ("n" * 33, {"address": "n4:1"}, "member"),
     ],
 )
-async def test_bad_input_is_named_and_asks_for_nothing(
+async def test_membership_input_errors_are_rejected_without_a_cluster_request(
     node: Gateway, path: str, content: dict[str, object], field: str
 ) -> None:
     answer = await ask(node, "PUT", f"/v1/cluster/members/{path}", content)
@@ -48,7 +50,7 @@ async def test_bad_input_is_named_and_asks_for_nothing(
     assert node.client.changed == []
 
 
-async def test_a_refusal_says_why_and_what_to_do(node: Gateway) -> None:
+async def test_membership_refusal_names_the_cause_and_remedy(node: Gateway) -> None:
     node.client.fails_with = ChangeRefusedError("name_removed", "n4 was removed")
     answer = await ask(node, "PUT", "/v1/cluster/members/n4", {"address": "n4:1"})
     assert (answer.status, answer["type"]) == (409, "urn:trimaran:name-removed")
@@ -56,13 +58,13 @@ async def test_a_refusal_says_why_and_what_to_do(node: Gateway) -> None:
     assert answer["remedy"]
 
 
-async def test_what_is_not_known_is_said(node: Gateway) -> None:
+async def test_membership_change_reports_an_unknown_outcome(node: Gateway) -> None:
     node.client.fails_with = unknown()
     answer = await ask(node, "DELETE", "/v1/cluster/members/n4")
     assert (answer.status, answer["outcome"]) == (503, "unknown")
 
 
-def test_every_refusal_there_is_can_be_told() -> None:
+def test_membership_refusals_all_have_an_error_response() -> None:
     sources = [Path(module.__file__ or "").read_text() for module in (changes, leader, membership, gateways)]
     told = r'(?:ChangeRefusedError\(|ChangeAnswer\(question\.number,)\s*"(\w+)"'
     codes = {code for source in sources for code in re.findall(told, source)}

@@ -1,4 +1,4 @@
-"""A message is a resource: stories of one message that is looked at, changed, cancelled and asked about."""
+"""A single message as a resource: reading, updating, cancelling, history and final state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def send_one(node: Gateway, **message: Any) -> Answer:
     return await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "a", **message})
 
 
-async def test_a_message_is_seen_in_every_state(node: Gateway) -> None:
+async def test_message_can_be_read_in_every_state(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 1})
     await send_one(node, delay_ms=1000, key="k", attributes={"colour": "red"})
     seen = (await ask(node, "GET", ONE)).document
@@ -40,7 +40,7 @@ async def test_a_message_is_seen_in_every_state(node: Gateway) -> None:
     assert (gone.status, gone["type"]) == (404, "urn:trimaran:message-not-found")
 
 
-async def test_messages_are_found_by_their_producers_key(node: Gateway) -> None:
+async def test_message_lookup_by_producer_key(node: Gateway) -> None:
     for key in ("a", "b", "a", "a/ b"):
         await send_one(node, key=key)
     await send(node, "jobs", "none")
@@ -54,7 +54,7 @@ async def test_messages_are_found_by_their_producers_key(node: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["", "/history", "/why"])
-async def test_reads_may_be_local_and_say_how_stale_they_are(node: Gateway, path: str) -> None:
+async def test_local_message_reads_report_their_staleness(node: Gateway, path: str) -> None:
     await send(node, "jobs", "a")
     asked = len(node.client.asked)
     answer = await ask(node, "GET", f"{ONE}{path}?consistency=local")
@@ -63,10 +63,10 @@ async def test_reads_may_be_local_and_say_how_stale_they_are(node: Gateway, path
     assert "Trimaran-Staleness-Ms" not in (await ask(node, "GET", f"{ONE}{path}")).headers
 
 
-# --- changing ---------------------------------------------------------------------------------------------------------
+# --- updates ---
 
 
-async def test_a_message_is_moved_in_time_and_goes_before_others(node: Gateway) -> None:
+async def test_message_update_changes_due_time_and_priority(node: Gateway) -> None:
     await send(node, "jobs", "a", "b", "c")
     assert (await ask(node, "PATCH", ONE, {"at": "2023-11-14T22:13:21Z"})).status == 204
     assert (await ask(node, "GET", ONE))["due"] == "2023-11-14T22:13:21.000Z"
@@ -76,7 +76,7 @@ async def test_a_message_is_moved_in_time_and_goes_before_others(node: Gateway) 
     assert [message["body"] for message in await messages(node)] == ["a"]
 
 
-async def test_a_message_lives_as_long_as_it_is_told_to(node: Gateway) -> None:
+async def test_message_expires_after_its_ttl(node: Gateway) -> None:
     await send(node, "jobs", "a")
     await ask(node, "PATCH", ONE, {"ttl_ms": 1000, "delay_ms": 500})
     assert (await ask(node, "GET", ONE))["expires"] == "2023-11-14T22:13:21.500Z"
@@ -86,7 +86,7 @@ async def test_a_message_lives_as_long_as_it_is_told_to(node: Gateway) -> None:
 
 
 @pytest.mark.parametrize("binary", [False, True])
-async def test_attributes_are_replaced_and_the_body_stays_what_it_was(node: Gateway, binary: bool) -> None:
+async def test_message_update_replaces_attributes_and_keeps_the_body(node: Gateway, binary: bool) -> None:
     await ask(
         node,
         "POST",
@@ -102,7 +102,7 @@ async def test_attributes_are_replaced_and_the_body_stays_what_it_was(node: Gate
     assert seen.get("body_base64" if binary else "body") == ("/w==" if binary else "a")
 
 
-async def test_attributes_are_changed_in_msgpack_and_taken_away(node: Gateway) -> None:
+async def test_message_attributes_are_updated_in_msgpack_and_removed(node: Gateway) -> None:
     await send(node, "jobs", "a")
     await ask(node, "PATCH", ONE, {"attributes": {"raw": b"\x00"}}, form=MSGPACK)
     assert (await ask(node, "GET", ONE))["attribute_types"] == {"raw": "Binary"}
@@ -110,7 +110,7 @@ async def test_attributes_are_changed_in_msgpack_and_taken_away(node: Gateway) -
     assert (await ask(node, "GET", ONE))["attributes"] == {}
 
 
-async def test_what_sqs_keeps_of_a_message_survives_a_change(node: Gateway) -> None:
+async def test_message_update_keeps_sqs_properties(node: Gateway) -> None:
     from trimaran.storage.block import encode_block, messages_in
     from trimaran.storage.operations.messages import GetMessage
     from trimaran.storage.operations.send import Send
@@ -124,7 +124,7 @@ async def test_what_sqs_keeps_of_a_message_survives_a_change(node: Gateway) -> N
     assert decode_properties(part.properties) == Properties(False, {"a": 1}, system={"AWSTraceHeader": "Root=1"})
 
 
-async def test_a_leased_message_is_not_changed_and_the_problem_says_where_to_look(node: Gateway) -> None:
+async def test_message_update_is_rejected_while_leased_with_a_remedy(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (held,) = await receipts(node, "jobs")
     for change in ({"priority": 1}, {"attributes": {}}, {"delay_ms": 0}):
@@ -135,7 +135,7 @@ async def test_a_leased_message_is_not_changed_and_the_problem_says_where_to_loo
     assert (await ask(node, "PATCH", ONE, {"priority": 1})).status == 204
 
 
-async def test_a_leased_message_is_cancelled_and_its_receipt_is_stale(node: Gateway) -> None:
+async def test_message_cancel_while_leased_makes_the_receipt_stale(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (held,) = await receipts(node, "jobs")
     assert (await ask(node, "DELETE", ONE)).status == 204
@@ -143,7 +143,7 @@ async def test_a_leased_message_is_cancelled_and_its_receipt_is_stale(node: Gate
     assert results[0]["status"] == "stale"
 
 
-async def test_a_dead_message_that_is_given_a_time_is_delivered_once_more(node: Gateway) -> None:
+async def test_dead_message_is_delivered_once_more_when_rescheduled(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 1})
     await send(node, "jobs", "a")
     (held,) = await receipts(node, "jobs")
@@ -154,10 +154,10 @@ async def test_a_dead_message_that_is_given_a_time_is_delivered_once_more(node: 
     assert again["attempt"] == 2
 
 
-# --- retried means once -----------------------------------------------------------------------------------------------
+# --- idempotent retries ---
 
 
-async def test_a_change_repeated_under_its_key_takes_effect_once_even_when_the_message_is_gone(node: Gateway) -> None:
+async def test_message_update_retry_takes_effect_once_even_after_the_message_is_gone(node: Gateway) -> None:
     await send(node, "jobs", "a")
     change = {"attributes": {"a": 1}, "priority": 3}
     assert (await ask(node, "PATCH", ONE, change, Idempotency_Key="k")).status == 204
@@ -171,16 +171,16 @@ async def test_a_change_repeated_under_its_key_takes_effect_once_even_when_the_m
     assert (await ask(node, "PATCH", ONE, change)).status == 404
 
 
-async def test_a_cancelling_repeated_under_its_key_is_answered_as_the_first_time(node: Gateway) -> None:
+async def test_message_cancel_retry_gets_the_original_response(node: Gateway) -> None:
     await send(node, "jobs", "a")
     for key, status in (("k", 204), ("k", 204), ("other", 404)):
         assert (await ask(node, "DELETE", ONE, Idempotency_Key=key)).status == status
 
 
-# --- asking -----------------------------------------------------------------------------------------------------------
+# --- history and final state ---
 
 
-async def test_the_history_tells_a_life(node: Gateway) -> None:
+async def test_message_history_lists_its_lifecycle(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/dead", {})
     settings = {"attempts_max": 2, "dead_letter_queue": "dead", "history_ms": 60_000}
     await ask(node, "PUT", "/v1/queues/jobs", settings)
@@ -207,7 +207,7 @@ async def test_the_history_tells_a_life(node: Gateway) -> None:
 
 
 async def _fate(node: Gateway, message_id: int) -> tuple[str, dict[str, Any]]:
-    """What is said of a message that has gone, in words and for programs: the same to whoever asks."""
+    """Return the final state of a message that is gone, as text and as fields. All endpoints must agree on it."""
     path = f"/v1/queues/jobs/messages/{message_id}"
     gone = await ask(node, "GET", path)
     assert (gone.status, gone["type"]) == (404, "urn:trimaran:message-not-found")
@@ -216,7 +216,7 @@ async def _fate(node: Gateway, message_id: int) -> tuple[str, dict[str, Any]]:
     return gone["detail"], gone.document.get("fate", {"event": None})
 
 
-async def test_a_message_that_was_given_up_is_found_where_it_is_now(node: Gateway) -> None:
+async def test_dead_lettered_message_is_found_at_its_new_location(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/dead", {})
     await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 1, "dead_letter_queue": "dead"})
     await send(node, "jobs", "a", "b")
@@ -238,7 +238,7 @@ async def test_a_message_that_was_given_up_is_found_where_it_is_now(node: Gatewa
     assert (await _fate(node, 2))[1]["state"] == "cancelled"
 
 
-async def test_what_became_of_a_message_is_told_for_a_day_and_never_guessed(node: Gateway) -> None:
+async def test_final_state_is_kept_for_a_day_and_never_guessed(node: Gateway) -> None:
     await send(node, "jobs", "acked", "cancelled", "cancelled later")
     await send_one(node, ttl_ms=1000)
     held = await receipts(node, "jobs", 1)
@@ -279,7 +279,7 @@ async def test_why_names_every_reason(node: Gateway) -> None:
 
 
 @pytest.mark.parametrize("message_id", ["0", "-1", "01x", "9007199254740992", "9" * 5000, "%C2%B2", "a"])
-async def test_what_is_no_id_is_refused_before_the_cluster_is_asked(node: Gateway, message_id: str) -> None:
+async def test_invalid_message_id_is_rejected_without_a_cluster_request(node: Gateway, message_id: str) -> None:
     asked = len(node.client.asked)
     for method, path in (("GET", ""), ("PATCH", ""), ("DELETE", ""), ("GET", "/history"), ("GET", "/why")):
         change = {"priority": 1} if method == "PATCH" else None
@@ -308,7 +308,7 @@ async def test_what_is_no_id_is_refused_before_the_cluster_is_asked(node: Gatewa
         (b'{"attributes":{"a":1,"a":2}}', "$"),
     ],
 )
-async def test_changes_that_say_what_they_may_not_say_change_nothing(node: Gateway, change: Any, field: str) -> None:
+async def test_invalid_message_updates_change_nothing(node: Gateway, change: Any, field: str) -> None:
     await send(node, "jobs", "a")
     before = (await ask(node, "GET", ONE)).document
     refused = await ask(node, "PATCH", ONE, change)
@@ -317,13 +317,13 @@ async def test_changes_that_say_what_they_may_not_say_change_nothing(node: Gatew
     assert (await ask(node, "GET", ONE)).document == before
 
 
-async def test_attributes_that_are_too_large_are_refused(node: Gateway) -> None:
+async def test_oversized_attributes_are_rejected(node: Gateway) -> None:
     await send(node, "jobs", "a")
     refused = await ask(node, "PATCH", ONE, {"attributes": {"a": "x" * 65_536}})
     assert (refused.status, refused["field"], refused["limit"]) == (413, "$.attributes", 65_536)
 
 
-async def test_a_priority_where_groups_decide_names_its_field(node: Gateway) -> None:
+async def test_priority_in_a_grouped_queue_is_rejected_by_field_name(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"fair": True})
     await send(node, "jobs", "a")
     refused = await ask(node, "PATCH", ONE, {"priority": 1})
@@ -333,13 +333,13 @@ async def test_a_priority_where_groups_decide_names_its_field(node: Gateway) -> 
 
 
 @pytest.mark.parametrize(("method", "path"), [("GET", ""), ("DELETE", ""), ("GET", "/history"), ("GET", "/why")])
-async def test_a_message_and_a_queue_that_are_not_there(node: Gateway, method: str, path: str) -> None:
+async def test_missing_message_and_missing_queue_are_reported(node: Gateway, method: str, path: str) -> None:
     assert (await ask(node, method, f"{ONE}{path}"))["type"] == "urn:trimaran:message-not-found"
     missing = await ask(node, method, f"/v1/queues/none/messages/1{path}")
     assert (missing.status, missing["type"]) == (404, "urn:trimaran:queue-not-found")
 
 
 @pytest.mark.parametrize("key", ["", "x" * 201])
-async def test_a_key_to_find_has_its_limits(node: Gateway, key: str) -> None:
+async def test_message_lookup_key_has_limits(node: Gateway, key: str) -> None:
     refused = await ask(node, "GET", f"/v1/queues/jobs/messages?key={key}")
     assert (refused.status, refused["field"], refused["limit"]) == (400, "key", 200)

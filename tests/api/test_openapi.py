@@ -1,4 +1,4 @@
-"""The description is of what there is: all of it, and nothing else."""
+"""The OpenAPI description matches the implemented API exactly."""
 
 from __future__ import annotations
 
@@ -35,17 +35,17 @@ def all_routes() -> set[tuple[str, str]]:
 
 
 def is_page(path: str) -> bool:
-    """Whether it is a page of the console, which is for people and no part of the API."""
+    """Return whether the path is a console page, which is not part of the API."""
     return path.startswith("/console")
 
 
-def test_every_route_has_a_right() -> None:
+def test_every_route_has_a_permission() -> None:
     assert all_routes() == set(RIGHTS), "a module's ROUTES say who may use them"
     assert len(RIGHTS) == len(SERVED), "one of them would never be asked"
     assert {method for (method, _), right in RIGHTS.items() if right in NODE_LOCAL_RIGHTS} == {"GET", "HEAD"}
 
 
-def test_every_route_is_described_and_every_description_is_a_route() -> None:
+def test_openapi_operations_match_the_routes() -> None:
     routes = {(method.lower(), path) for method, path in all_routes() if method != "HEAD"}
     described = {(method, path) for path, methods in DESCRIBED["paths"].items() for method in methods}
     assert described == routes
@@ -55,7 +55,7 @@ def test_every_route_is_described_and_every_description_is_a_route() -> None:
 READS_QUERY = re.compile(r'(?:integer|choice)\(request, "(\w+)"|request\.query\.get\("(\w+)"')
 
 
-def test_every_parameter_of_a_query_that_is_read_is_described_and_no_other() -> None:
+def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
     read = 0
     for route in application(FakeClient(), HttpSettings()).router.routes():
         if route.resource is None or route.method == "HEAD" or is_page(route.resource.canonical):
@@ -70,7 +70,7 @@ def test_every_parameter_of_a_query_that_is_read_is_described_and_no_other() -> 
     assert read > 40
 
 
-def test_whoever_writes_may_give_an_idempotency_key() -> None:
+def test_openapi_lists_an_idempotency_key_for_every_write() -> None:
     described = {(method, path): each for path, ways in DESCRIBED["paths"].items() for method, each in ways.items()}
     keyed = {way for way, each in described.items() if any(p["name"] == "Idempotency-Key" for p in each["parameters"])}
     writes = {way for way in described if way[0] != "get"} | {("get", "/receive_message")}
@@ -82,7 +82,7 @@ _MESSAGE = {"body": ""}
 
 
 def _parts(described: Any) -> Iterator[dict[str, Any]]:
-    """Every object within a description, but for examples and what stands under `not`: generators pass it by."""
+    """Yield every object in a description, except examples and schemas under `not`, which generators ignore."""
     if isinstance(described, list):
         described = dict(enumerate(described))
     elif isinstance(described, dict):
@@ -94,8 +94,8 @@ def _parts(described: Any) -> Iterator[dict[str, Any]]:
             yield from _parts(each)
 
 
-def test_clients_can_be_generated_from_it() -> None:
-    """What openapi-python-client has stumbled over, and so would others."""
+def test_openapi_is_usable_by_client_generators() -> None:
+    """Avoid the constructs on which openapi-python-client fails, as other generators probably would."""
     described = DESCRIBED
     operations = [each for methods in described["paths"].values() for each in methods.values()]
     names = [each["operationId"] for each in operations]
@@ -112,12 +112,12 @@ def test_clients_can_be_generated_from_it() -> None:
             assert described["components"]["schemas"][name].get("type") != "array", "no class can be told from a list"
 
 
-def test_the_schemas_are_schemas() -> None:
+def test_openapi_schemas_are_valid() -> None:
     for schema in DESCRIBED["components"]["schemas"].values():
         Draft202012Validator.check_schema(schema)
 
 
-async def test_the_examples_are_one_story_that_happens_as_it_is_shown() -> None:
+async def test_openapi_examples_run_in_sequence_as_shown() -> None:
     async with gateway() as node:
         for example in EXAMPLES:
             headers = {"Idempotency_Key": example.key} if example.key else {}
@@ -126,7 +126,7 @@ async def test_the_examples_are_one_story_that_happens_as_it_is_shown() -> None:
             assert example.response in (None, answer.document), example.request_line
 
 
-def test_what_clients_do_has_an_example() -> None:
+def test_openapi_has_an_example_for_each_client_operation() -> None:
     described = {(method, path) for path, methods in DESCRIBED["paths"].items() for method in methods}
     operators = re.compile("/v1/(cluster|keys|quotas|audit)")
     wanted = {(method, path) for method, path in described if path.startswith("/v1/") and not operators.match(path)}
@@ -159,7 +159,7 @@ def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None
         assert f"`{code.replace('_', '-')}`" in page
 
 
-def test_the_examples_are_in_the_description() -> None:
+def test_openapi_includes_the_examples() -> None:
     sends = DESCRIBED["paths"]["/v1/queues/{queue}/messages"]["post"]
     assert sends["requestBody"]["content"]["application/json"]["examples"]["1"]["value"]["body"] == "one sloop"
     assert sends["responses"]["201"]["content"]["application/json"]["examples"]["1"]["value"]["messages"]
@@ -188,13 +188,13 @@ def test_the_examples_are_in_the_description() -> None:
         ("SeedMessage", {"message": "Hello, world!"}, {"message": 1}),
     ],
 )
-def test_requests_are_described_as_they_are_taken(name: str, fine: object, wrong: object) -> None:
+def test_openapi_request_schemas_match_the_validation(name: str, fine: object, wrong: object) -> None:
     schema = validator({"$ref": f"#/components/schemas/{name}"})
     assert schema.is_valid(fine)
     assert not schema.is_valid(wrong)
 
 
-async def test_health_and_the_description_are_served(node: Gateway) -> None:
+async def test_health_and_openapi_are_served(node: Gateway) -> None:
     assert (await ask(node, "GET", "/openapi.json"))["openapi"] == "3.1.0"
     assert (await ask(node, "GET", "/"))["description"] == "/openapi.json"
     assert (await ask(node, "GET", "/healthz")).status == 200
@@ -208,7 +208,7 @@ async def test_health_and_the_description_are_served(node: Gateway) -> None:
     assert {(each["name"], each["address"]) for each in far["nodes"]} == {("", "")}, "anybody may ask"
 
 
-async def test_a_node_that_is_short_of_room_is_there_for_consumers(node: Gateway) -> None:
+async def test_node_with_low_disk_space_stays_available_to_consumers(node: Gateway) -> None:
     node.client.shortage = "little is free"
     fit = await ask(node, "GET", "/readyz?verbose=1")
     assert (fit.status, fit["troubles"]) == (200, [])

@@ -1,4 +1,4 @@
-"""Quotas over HTTP, by all APIs; and how requests are counted."""
+"""Quotas in all HTTP APIs, and how requests are counted against them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def tenant() -> AsyncIterator[Gateway]:
         yield opened
 
 
-async def test_a_quota_is_set_told_and_deleted(node: Gateway) -> None:
+async def test_quota_is_set_read_and_deleted(node: Gateway) -> None:
     made = await ask(node, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 3})
     assert (made.status, made["limits"]) == (201, {"queues": 1, "stored_bytes": 3})
     assert (await ask(node, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 1604})).status == 200
@@ -49,7 +49,7 @@ async def test_a_quota_is_set_told_and_deleted(node: Gateway) -> None:
     assert (await ask(node, "PUT", "/v1/quotas/job%20", {"queues": 1})).status == 400
 
 
-async def test_what_an_access_key_makes_counts_for_it_and_an_admins_for_nobody(tenant: Gateway) -> None:
+async def test_quota_usage_is_charged_to_the_creating_key_except_for_admins(tenant: Gateway) -> None:
     await ask(tenant, "PUT", f"/v1/quotas/{SHOP}", {"queues": 1}, Authorization=AS_ADMIN)
     assert (await ask(tenant, "GET", "/v1/quotas", Authorization=AS_SHOP)).status == 403
     for number, (who, status) in enumerate([(AS_ADMIN, 201), (AS_SHOP, 201), (AS_SHOP, 507), (AS_ADMIN, 201)]):
@@ -57,7 +57,7 @@ async def test_what_an_access_key_makes_counts_for_it_and_an_admins_for_nobody(t
         assert made.status == status
 
 
-async def test_more_requests_than_a_quota_has_are_told_when_to_come_again(tenant: Gateway) -> None:
+async def test_quota_rate_limit_returns_retry_after(tenant: Gateway) -> None:
     await ask(tenant, "PUT", "/v1/queues/shop-1", {}, Authorization=AS_ADMIN)
     await ask(tenant, "PUT", "/v1/quotas/shop-*", {"requests_per_s": 2}, Authorization=AS_ADMIN)
     asked = [ask(tenant, "GET", "/v1/queues/shop-1", Authorization=AS_SHOP) for _ in range(30)]
@@ -72,7 +72,7 @@ async def test_more_requests_than_a_quota_has_are_told_when_to_come_again(tenant
     assert (await ask(tenant, "GET", "/v1/queues/shop-1", Authorization=AS_SHOP)).status == 200
 
 
-def test_requests_are_counted_for_each_quota_that_they_have_to_do_with() -> None:
+def test_quota_request_counts_apply_to_every_matching_quota() -> None:
     now_s = 100.0
     quotas = [Quota("shop-*", requests_per_s=6), Quota(SHOP, requests_per_s=3)]
     throttle = Throttle(quotas, lambda: 3, lambda: now_s)
@@ -89,7 +89,7 @@ def test_requests_are_counted_for_each_quota_that_they_have_to_do_with() -> None
     assert throttle.excess(SHOP, other) is None
 
 
-async def test_what_is_read_in_many_pages_counts_once(tenant: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_quota_counts_a_paginated_read_once(tenant: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_table, "PAGE", 1)
     monkeypatch.setattr("trimaran.storage.queries.search.QUEUES_LOOKED_AT", 1)
     for number in range(9):

@@ -1,4 +1,4 @@
-"""Receipts are read as claims: exactly what is named, however it is written down."""
+"""Receipts are parsed into claims that cover exactly the named messages, in any order or grouping."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ RUNS = st.builds(
 )
 
 
-def test_receipts_of_one_lease_are_one_claim() -> None:
+def test_receipts_of_one_lease_are_merged_into_one_claim() -> None:
     texts = [receipt(n, 77) for n in (1, 2, 3)] + [receipt(9, 77), "forged", receipt(10, 5)]
     known, rounds = read_receipts(texts)
     assert rounds == [[Claim(77, 1, 3), Claim(77, 9, 1), Claim(5, 10, 1)]]
@@ -29,7 +29,7 @@ def test_receipts_of_one_lease_are_one_claim() -> None:
 @given(st.lists(RUNS | st.just(["forged"]), max_size=3))
 @example([[receipt(ID_END - 1, 5), receipt(ID_END, 5)]])
 @example([[receipt(1, 5), receipt(2, 77), receipt(3, 5)]])
-def test_claims_are_what_each_receipt_says_by_itself(runs: list[list[str]]) -> None:
+def test_claims_cover_exactly_the_given_receipts(runs: list[list[str]]) -> None:
     texts = [text for run in runs for text in run]
     settling, each = read_receipts(texts), [read_receipt(text) for text in texts]
     assert settling.known == each
@@ -38,5 +38,5 @@ def test_claims_are_what_each_receipt_says_by_itself(runs: list[list[str]]) -> N
 
 
 @pytest.mark.parametrize("text", ["", "x", "é", receipt(1, 2) + "A", receipt(1, 2)[:-1], "A" * 23, receipt(2**63, 2)])
-def test_what_is_no_receipt_is_none(text: str) -> None:
+def test_malformed_receipts_are_rejected(text: str) -> None:
     assert read_receipt(text) is None

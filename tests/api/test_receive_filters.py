@@ -1,4 +1,4 @@
-"""Receives with filters over HTTP: what comes, what is refused, and what is told of them."""
+"""Receive filters over HTTP: matching, validation and status reporting."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def ids(answer: Answer) -> list[int]:
     return [message["message_id"] for message in answer["messages"]]
 
 
-async def test_a_consumer_gets_only_what_it_asks_for_in_order(node: Gateway) -> None:
+async def test_receive_filter_returns_only_matches_in_order(node: Gateway) -> None:
     await prepare(node)
     assert ids(await receive(node, filter=RED, max=1)) == [2]
     assert ids(await receive(node, filter={"n": [{"numeric": [">", 1]}]}, filter_on="body", max=2)) == [3, 4]
@@ -39,13 +39,13 @@ async def test_a_consumer_gets_only_what_it_asks_for_in_order(node: Gateway) -> 
     assert ids(await receive(node, max=9)) == [1, 5]
 
 
-async def test_null_is_no_filter(node: Gateway) -> None:
+async def test_receive_filter_null_means_unfiltered(node: Gateway) -> None:
     await prepare(node)
     assert ids(await receive(node, filter=None, max=2)) == [1, 2]
     assert ids(await ask(node, "POST", "/v1/queues/q/receive", {"filter": None}, form=MSGPACK)) == [3]
 
 
-async def test_a_filter_may_come_in_msgpack_and_white_space_does_not_make_another(node: Gateway) -> None:
+async def test_receive_filter_is_the_same_in_msgpack_and_with_other_whitespace(node: Gateway) -> None:
     await prepare(node)
     assert ids(await ask(node, "POST", "/v1/queues/q/receive", {"filter": RED}, form=MSGPACK)) == [2]
     for spaced in (b'{"filter": {"colour":   ["red"]}}', b'{"filter":{"colour":\n["red"]}}'):
@@ -58,7 +58,7 @@ async def test_a_filter_may_come_in_msgpack_and_white_space_does_not_make_anothe
     assert "filters" not in listed["queues"][0], "they are told of one queue at a time"
 
 
-async def test_who_waits_is_given_what_comes(node: Gateway) -> None:
+async def test_receive_filter_long_poll_gets_a_new_match(node: Gateway) -> None:
     await prepare(node)
     waiting = asyncio.create_task(receive(node, filter={"colour": ["black"]}, wait_ms=20_000))
     await node.client.waiting.wait()
@@ -66,7 +66,7 @@ async def test_who_waits_is_given_what_comes(node: Gateway) -> None:
     assert ids(await waiting) == [6]
 
 
-async def test_a_receive_repeated_under_its_key_comes_to_the_same_lease(node: Gateway) -> None:
+async def test_receive_filter_retry_returns_the_same_lease(node: Gateway) -> None:
     await prepare(node)
     first = await ask(node, "POST", "/v1/queues/q/receive", {"filter": RED}, Idempotency_Key="k")
     again = await ask(node, "POST", "/v1/queues/q/receive", {"filter": RED}, Idempotency_Key="k")
@@ -86,7 +86,7 @@ async def test_a_receive_repeated_under_its_key_comes_to_the_same_lease(node: Ga
         ({"filter": RED, "filter_on": "all"}, "$.filter_on"),
     ],
 )
-async def test_a_filter_that_makes_no_sense_is_refused_with_the_place_of_the_fault(
+async def test_receive_filter_that_is_invalid_is_rejected_with_the_error_location(
     node: Gateway, wish: Any, field: str
 ) -> None:
     await prepare(node)
@@ -96,14 +96,14 @@ async def test_a_filter_that_makes_no_sense_is_refused_with_the_place_of_the_fau
     assert "filters" not in (await ask(node, "GET", "/v1/queues/q")).document
 
 
-async def test_a_filter_that_is_too_large_for_a_receive_is_refused(node: Gateway) -> None:
+async def test_receive_filter_that_is_too_large_is_rejected(node: Gateway) -> None:
     await prepare(node)
     large = {"colour": ["x" * 1000 + str(number) for number in range(9)]}
     refused = await receive(node, filter=large)
     assert (refused.status, refused["field"], refused["limit"]) == (400, "$.filter", limits.CONSUMER_FILTER_BYTES_MAX)
 
 
-async def test_too_many_filters_are_refused_and_the_problem_says_what_to_do(node: Gateway) -> None:
+async def test_receive_filter_limit_error_names_a_remedy(node: Gateway) -> None:
     await prepare(node)
     for number in range(limits.FILTER_INDEXES_MAX):
         assert (await receive(node, filter={"colour": [str(number)]})).status == 200
@@ -117,14 +117,14 @@ async def test_too_many_filters_are_refused_and_the_problem_says_what_to_do(node
 
 
 @pytest.mark.parametrize("settings", [{"fair": True}, {"group_concurrency_max": 1}])
-async def test_where_groups_decide_the_order_there_are_no_filters(node: Gateway, settings: Any) -> None:
+async def test_receive_filters_are_rejected_in_grouped_queues(node: Gateway, settings: Any) -> None:
     await prepare(node, **settings)
     refused = await receive(node, filter=RED)
     assert (refused.status, refused["type"]) == (409, "urn:trimaran:filter-not-allowed")
     assert "topic" in refused["remedy"]
 
 
-async def test_why_names_that_a_message_is_still_to_be_put_to_filters(node: Gateway) -> None:
+async def test_why_reports_that_a_message_is_not_yet_indexed_for_filters(node: Gateway) -> None:
     await prepare(node)
     await receive(node, filter=RED)
     await ask(node, "POST", "/v1/queues/q/messages", {"body": "x"})
@@ -136,7 +136,7 @@ async def test_why_names_that_a_message_is_still_to_be_put_to_filters(node: Gate
     assert (await ask(node, "GET", "/v1/queues/q/messages/6/why"))["reasons"] == []
 
 
-async def test_an_empty_answer_says_that_not_all_is_indexed(node: Gateway) -> None:
+async def test_empty_receive_reports_unfinished_indexing(node: Gateway) -> None:
     await prepare(node)
     node.client.refuses_with = Received(1, 0, [], indexing=True)
     assert (await receive(node, filter=RED)).document == {"messages": [], "indexing": True, "sifting": True}

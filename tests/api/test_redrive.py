@@ -1,4 +1,4 @@
-"""Dead letters over HTTP: grouped, previewed, redriven, watched, cancelled and undone; and what is refused."""
+"""Dead letters over HTTP: grouping, and previewing, starting, watching, cancelling and undoing a redrive."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def start(node: Gateway, **wish: Any) -> Answer:
     return await ask(node, "POST", PATH, wish)
 
 
-async def test_dead_letters_go_home_and_are_taken_back(node: Gateway) -> None:
+async def test_redrive_returns_dead_letters_to_their_source_and_is_undone(node: Gateway) -> None:
     await fail(node, "a", "b")
     await fail(node, "c", queue="cars", reason="no fuel")
     started = await start(node)
@@ -53,7 +53,7 @@ async def test_dead_letters_go_home_and_are_taken_back(node: Gateway) -> None:
     assert [(task["task"], task["state"], task["moved"]) for task in listed] == [(2, "done", 3), (1, "done", 3)]
 
 
-async def test_a_preview_says_what_then_happens(node: Gateway) -> None:
+async def test_redrive_preview_matches_the_result(node: Gateway) -> None:
     await fail(node, "a", "bb", "ccc")
     wanted = {"filter": {"attributes": {"size": [{"numeric": [">", 1]}]}}}
     preview = await start(node, **wanted, dry_run=True)
@@ -64,7 +64,7 @@ async def test_a_preview_says_what_then_happens(node: Gateway) -> None:
     assert (await ask(node, "GET", f"{PATH}/{started['task']}"))["destinations"] == preview["destinations"]
 
 
-async def test_a_long_look_is_continued(node: Gateway) -> None:
+async def test_redrive_long_scan_is_continued(node: Gateway) -> None:
     await fail(node, *"abcdefg")
     with (
         patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 2),
@@ -81,7 +81,7 @@ async def test_a_long_look_is_continued(node: Gateway) -> None:
         assert groups.headers["Trimaran-Staleness-Ms"] == "3"
 
 
-async def test_groups_come_with_the_most_frequent_reason_first(node: Gateway) -> None:
+async def test_dead_letter_groups_list_the_most_frequent_reason_first(node: Gateway) -> None:
     await fail(node, "a")
     await fail(node, "b", "c", reason="no sail")
     groups = (await ask(node, "GET", "/v1/queues/dead/dead-letters"))["groups"]
@@ -91,7 +91,7 @@ async def test_groups_come_with_the_most_frequent_reason_first(node: Gateway) ->
     ]
 
 
-async def test_a_task_keeps_its_rate_and_is_cancelled(node: Gateway) -> None:
+async def test_redrive_respects_its_rate_and_is_cancelled(node: Gateway) -> None:
     await fail(node, *"abcde")
     started = await start(node, to="jobs", rate={"messages": 2, "per_ms": 1000})
     node.client.lead()
@@ -103,7 +103,7 @@ async def test_a_task_keeps_its_rate_and_is_cancelled(node: Gateway) -> None:
     assert (await ask(node, "DELETE", f"{PATH}/{started['task']}"))["ended"] == cancelled["ended"]
 
 
-async def test_a_task_that_cannot_go_on_says_why(node: Gateway) -> None:
+async def test_redrive_that_cannot_continue_reports_why(node: Gateway) -> None:
     await fail(node, "a", "b")
     await ask(node, "PUT", "/v1/queues/trips", {"messages_max": 1})
     task = (await start(node))["task"]
@@ -114,7 +114,7 @@ async def test_a_task_that_cannot_go_on_says_why(node: Gateway) -> None:
     assert "No message was lost" in told["cause"]["remedy"]
 
 
-async def test_a_repeated_start_under_its_key_is_one_task(node: Gateway) -> None:
+async def test_redrive_retry_with_an_idempotency_key_starts_one_task(node: Gateway) -> None:
     await fail(node, "a")
     first = await ask(node, "POST", PATH, {}, Idempotency_Key="k")
     assert (await ask(node, "POST", PATH, {}, Idempotency_Key="k")).document == first.document
@@ -137,7 +137,7 @@ async def test_a_repeated_start_under_its_key_is_one_task(node: Gateway) -> None
         ({"dry": True}, "$"),
     ],
 )
-async def test_bad_wishes_are_named_and_nothing_begins(node: Gateway, wish: dict[str, Any], field: str) -> None:
+async def test_redrive_with_invalid_parameters_does_not_start(node: Gateway, wish: dict[str, Any], field: str) -> None:
     await fail(node, "a")
     refused = await ask(node, "POST", PATH, wish)
     assert (refused.status, refused["field"]) == (400, field)
@@ -145,7 +145,7 @@ async def test_bad_wishes_are_named_and_nothing_begins(node: Gateway, wish: dict
     assert (await ask(node, "GET", PATH))["tasks"] == []
 
 
-async def test_what_the_rules_refuse_is_told(node: Gateway) -> None:
+async def test_redrive_refusals_of_the_state_machine_are_reported(node: Gateway) -> None:
     await fail(node, "a")
     await ask(node, "PUT", "/v1/queues/strict", {"fifo": True})
     refused = await start(node, to="strict")

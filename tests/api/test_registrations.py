@@ -1,4 +1,4 @@
-"""Producers and consumers over HTTP: registered or not, and when they were seen."""
+"""Producers and consumers over HTTP: registration and last-seen times."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ async def seen(node: Gateway, path: str) -> str | None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_they_are_registered_renamed_listed_and_forgotten(node: Gateway, kind: str) -> None:
+async def test_registrations_are_created_renamed_listed_and_deleted(node: Gateway, kind: str) -> None:
     url = f"/v1/{kind}s"
     made = await ask(node, "PUT", f"{url}/b", {"name": "The shop", "type": "web"})
     assert (made.status, made["changed"]) == (201, True)
@@ -35,12 +35,12 @@ async def test_they_are_registered_renamed_listed_and_forgotten(node: Gateway, k
         assert (gone.status, gone["type"]) == (404, "urn:trimaran:party-not-found")
 
 
-async def test_a_producer_and_a_consumer_of_one_name_are_two(node: Gateway) -> None:
+async def test_producer_and_consumer_with_the_same_name_are_distinct(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/producers/a", {})
     assert (await ask(node, "GET", "/v1/consumers/a")).status == 404
 
 
-async def test_a_message_names_its_producer_registered_or_not(node: Gateway) -> None:
+async def test_message_names_its_producer_even_if_unregistered(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/producers/shop", {})
     batch = {"messages": [{"body": "a", "producer": "shop"}, {"body": "b", "producer": "stranger"}, {"body": "c"}]}
     await ask(node, "POST", "/v1/queues/jobs/messages", batch)
@@ -52,7 +52,7 @@ async def test_a_message_names_its_producer_registered_or_not(node: Gateway) -> 
     assert (await ask(node, "GET", "/v1/producers/stranger")).status == 404
 
 
-async def test_it_is_noted_to_the_minute_when_they_were_last_seen(node: Gateway) -> None:
+async def test_registration_last_seen_time_has_minute_resolution(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/producers/shop", {})
     await ask(node, "PUT", "/v1/consumers/worker", {})
     assert await receipts(node, "jobs", consumer="worker") == []  # type: ignore[arg-type]
@@ -65,7 +65,7 @@ async def test_it_is_noted_to_the_minute_when_they_were_last_seen(node: Gateway)
             assert await seen(node, path) == f"2023-11-14T{noted}.000Z"
 
 
-async def test_a_single_active_queue_says_who_is_active(node: Gateway) -> None:
+async def test_single_active_consumer_is_reported(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/one", {"single_active": True})
     assert "active" not in (await ask(node, "GET", "/v1/queues/one")).document
     await receipts(node, "one", consumer="worker")  # type: ignore[arg-type]
@@ -73,7 +73,7 @@ async def test_a_single_active_queue_says_who_is_active(node: Gateway) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_what_cannot_be_is_refused(node: Gateway, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invalid_registrations_are_rejected(node: Gateway, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for wish, field, limit in (
         ({"name": "x" * 257}, "$.name", 256),
         ({"type": "é" * 129}, "$.type", 256),

@@ -1,4 +1,4 @@
-"""Stories of the native API, told over real HTTP on the real rules."""
+"""Core queue and message operations of the native API, over real HTTP and the real state machine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.settle import Ack
 
 
-async def test_a_queue_is_created_updated_emptied_and_deleted(node: Gateway) -> None:
+async def test_queue_is_created_updated_purged_and_deleted(node: Gateway) -> None:
     created = await ask(node, "PUT", "/v1/queues/q.fifo", {"lease_ms": 5000})
     assert (created.status, created["settings"]["lease_ms"]) == (201, 5000)
     assert (await ask(node, "PUT", "/v1/queues/q.fifo", {"lease_ms": 5000})).status == 200
@@ -35,7 +35,7 @@ async def test_a_queue_is_created_updated_emptied_and_deleted(node: Gateway) -> 
     assert (await ask(node, "GET", "/v1/queues/q.fifo")).status == 404
 
 
-async def test_what_is_sent_is_what_is_received(node: Gateway) -> None:
+async def test_send_and_receive_preserve_the_message(node: Gateway) -> None:
     attributes = {"region": "eu", "tries": 3, "share": 0.5, "urgent": True, "big": 2**64 - 1}
     bodies = ["", "plain", "NUL \x00 and 😀", '{"json":"in: json"}']
     for body in bodies:
@@ -50,7 +50,7 @@ async def test_what_is_sent_is_what_is_received(node: Gateway) -> None:
     assert got[0]["timestamp"] == "2023-11-14T22:13:20.000Z"
 
 
-async def test_msgpack_carries_bytes_as_they_are_and_json_sees_the_same_messages(node: Gateway) -> None:
+async def test_msgpack_preserves_bytes_and_json_sees_the_same_messages(node: Gateway) -> None:
     batch = {"messages": [{"body": b"\x00\xff", "attributes": {"a": 1}}, {"body": "text"}]}
     sent = await ask(node, "POST", "/v1/queues/jobs/messages", batch, form=MSGPACK)
     assert [message["message_id"] for message in sent["messages"]] == [1, 2]
@@ -62,7 +62,7 @@ async def test_msgpack_carries_bytes_as_they_are_and_json_sees_the_same_messages
     assert mixed.document == {"messages": []}
 
 
-async def test_attributes_may_have_types_and_bytes(node: Gateway) -> None:
+async def test_attributes_may_be_typed_and_binary(node: Gateway) -> None:
     types = {"n": "Number.int", "t": "String.json", "b": "Binary.png"}
     sent = {"body": "x", "attributes": {"n": 1, "t": "{}", "b": "AP8=", "plain": "AP8="}, "attribute_types": types}
     assert (await ask(node, "POST", "/v1/queues/jobs/messages", sent)).status == 201
@@ -75,7 +75,7 @@ async def test_attributes_may_have_types_and_bytes(node: Gateway) -> None:
     assert [message["attributes"]["b"] for message in got["messages"]] == [b"\x00\xff", b"\x00\xff"]
 
 
-async def test_an_ack_ends_a_message_and_a_receipt_works_once(node: Gateway) -> None:
+async def test_ack_deletes_the_message_and_a_receipt_works_once(node: Gateway) -> None:
     await send(node, "jobs", "a", "b")
     first, second = await receipts(node, "jobs")
     asked = {"receipts": [first, "nonsense", first, second[:-1] + "f"]}
@@ -86,7 +86,7 @@ async def test_an_ack_ends_a_message_and_a_receipt_works_once(node: Gateway) -> 
     assert [result["status"] for result in again["results"]] == ["stale", "acked"]
 
 
-async def test_a_receipt_of_another_queue_is_stale(node: Gateway) -> None:
+async def test_receipt_of_another_queue_is_stale(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/other", {})
     await send(node, "jobs", "a")
     await send(node, "other", "b")
@@ -95,7 +95,7 @@ async def test_a_receipt_of_another_queue_is_stale(node: Gateway) -> None:
     assert results[0]["status"] == "stale"
 
 
-async def test_a_job_that_took_longer_than_its_lease_is_acked_unless_somebody_else_has_it(node: Gateway) -> None:
+async def test_ack_after_lease_expiry_succeeds_unless_the_message_was_redelivered(node: Gateway) -> None:
     await send(node, "jobs", "a", "b")
     late = await receipts(node, "jobs", lease_ms=1000)
     node.client.pass_time(2000)
@@ -107,7 +107,7 @@ async def test_a_job_that_took_longer_than_its_lease_is_acked_unless_somebody_el
     assert [result["status"] for result in told] == ["acked", "stale", "stale"]
 
 
-async def test_a_batch_of_256_is_acked_by_one_claim(node: Gateway) -> None:
+async def test_ack_of_256_messages_is_one_claim(node: Gateway) -> None:
     await send(node, "jobs", *("x" for _ in range(256)))
     held = await receipts(node, "jobs")
     await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": held})
@@ -116,7 +116,7 @@ async def test_a_batch_of_256_is_acked_by_one_claim(node: Gateway) -> None:
     assert [(claim.message_id, claim.count) for claim in operation.claims] == [(1, 256)]
 
 
-async def test_a_message_named_under_an_old_and_a_new_lease_is_told_apart(node: Gateway) -> None:
+async def test_old_and_new_receipts_of_a_message_get_separate_results(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (old,) = await receipts(node, "jobs", lease_ms=1000)
     node.client.pass_time(2000)
@@ -127,7 +127,7 @@ async def test_a_message_named_under_an_old_and_a_new_lease_is_told_apart(node: 
         assert told == {old: "stale", new: "extended"}
 
 
-async def test_both_parts_of_a_settling_take_effect_once_under_a_key(node: Gateway) -> None:
+async def test_settlement_in_two_parts_takes_effect_once_with_an_idempotency_key(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (old,) = await receipts(node, "jobs", lease_ms=1000)
     node.client.pass_time(2000)
@@ -139,7 +139,7 @@ async def test_both_parts_of_a_settling_take_effect_once_under_a_key(node: Gatew
     assert again.document == first.document
 
 
-async def test_one_request_takes_one_key_however_many_leases_it_names(node: Gateway) -> None:
+async def test_settlement_of_many_leases_uses_one_idempotency_key(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (held,) = await receipts(node, "jobs")
     made_up = [f"1{token:016x}1" for token in range(1, CLAIMS_PER_OPERATION)]
@@ -152,7 +152,7 @@ async def test_one_request_takes_one_key_however_many_leases_it_names(node: Gate
     assert again.document == first.document
 
 
-async def test_a_nack_says_whether_it_was_an_attempt_and_whether_there_will_be_more(node: Gateway) -> None:
+async def test_nack_reports_whether_it_counted_as_an_attempt_and_whether_more_follow(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 2})
     await send(node, "jobs", "x")
     for _ in range(4):
@@ -169,7 +169,7 @@ async def test_a_nack_says_whether_it_was_an_attempt_and_whether_there_will_be_m
     assert (listed["state"], listed["dead"]["reason"]) == ("dead", "no such address")
 
 
-async def test_a_nack_delays_and_an_extension_holds(node: Gateway) -> None:
+async def test_nack_delays_a_message_and_extend_keeps_its_lease(node: Gateway) -> None:
     await send(node, "jobs", "a", "b")
     first, second = await receipts(node, "jobs", lease_ms=10_000)
     nacked = await ask(node, "POST", "/v1/queues/jobs/nack", {"receipts": [first], "delay_ms": 60_000, "reason": "no"})
@@ -185,7 +185,7 @@ async def test_a_nack_delays_and_an_extension_holds(node: Gateway) -> None:
     assert [(message["body"], message["attempt"]) for message in got] == [("a", 2)]
 
 
-async def test_browsing_goes_page_by_page(node: Gateway) -> None:
+async def test_browse_is_paginated(node: Gateway) -> None:
     await send(node, "jobs", *"abcde")
     seen, after = [], 0
     while page := (await ask(node, "GET", f"/v1/queues/jobs/messages?after={after}&limit=2"))["messages"]:
@@ -194,21 +194,21 @@ async def test_browsing_goes_page_by_page(node: Gateway) -> None:
     assert seen == [*"abcde"]
 
 
-async def test_a_long_poll_ends_with_the_first_message(node: Gateway) -> None:
+async def test_long_poll_returns_with_the_first_message(node: Gateway) -> None:
     polling = asyncio.create_task(ask(node, "POST", "/v1/queues/jobs/receive", {"wait_ms": 20_000}))
     await node.client.waiting.wait()
     await send(node, "jobs", "at last")
     assert [message["body"] for message in (await polling)["messages"]] == ["at last"]
 
 
-async def test_a_client_that_goes_away_takes_its_long_poll_along(node: Gateway) -> None:
+async def test_long_poll_is_cancelled_when_the_client_disconnects(node: Gateway) -> None:
     polling = asyncio.create_task(ask(node, "POST", "/v1/queues/jobs/receive", {"wait_ms": 20_000}))
     await node.client.waiting.wait()
     polling.cancel()
     await asyncio.wait_for(node.client.cancelled.wait(), 5)
 
 
-async def test_a_send_repeated_under_its_key_is_one_message(node: Gateway) -> None:
+async def test_send_retry_with_an_idempotency_key_creates_one_message(node: Gateway) -> None:
     answers = [
         await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "a"}, Idempotency_Key=key)
         for key in ("one", '"one"', "two")
@@ -218,14 +218,14 @@ async def test_a_send_repeated_under_its_key_is_one_message(node: Gateway) -> No
     assert other.status == 422
 
 
-async def test_a_key_belongs_to_its_queue_and_route(node: Gateway) -> None:
+async def test_idempotency_key_is_scoped_to_its_queue_and_route(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/other", {})
     for path in ("jobs/messages", "other/messages"):
         assert (await ask(node, "POST", f"/v1/queues/{path}", {"body": "a"}, Idempotency_Key="k")).status == 201
     assert (await ask(node, "POST", "/v1/queues/jobs/purge", {}, Idempotency_Key="k"))["purged"] == 1
 
 
-async def test_a_receive_repeated_under_its_key_gives_the_same_receipts(node: Gateway) -> None:
+async def test_receive_retry_with_an_idempotency_key_returns_the_same_receipts(node: Gateway) -> None:
     await send(node, "jobs", "a", "b", "c")
     first, again = [
         await ask(node, "POST", "/v1/queues/jobs/receive", {"max": 2}, Idempotency_Key="k") for _ in range(2)
@@ -235,7 +235,7 @@ async def test_a_receive_repeated_under_its_key_gives_the_same_receipts(node: Ga
     assert isinstance(node.client.asked[-1], Keyed)
 
 
-async def test_tokens_are_never_used_twice_without_a_key(node: Gateway) -> None:
+async def test_lease_tokens_are_never_reused_without_an_idempotency_key(node: Gateway) -> None:
     for _ in range(5):
         await ask(node, "POST", "/v1/queues/jobs/receive", {})
     tokens = {operation.token for operation in node.client.asked[-5:]}  # type: ignore[union-attr]
@@ -243,7 +243,7 @@ async def test_tokens_are_never_used_twice_without_a_key(node: Gateway) -> None:
     assert all(0 < token < 2**63 for token in tokens)
 
 
-async def test_the_cluster_is_shown(node: Gateway) -> None:
+async def test_cluster_status_is_returned(node: Gateway) -> None:
     shown = await ask(node, "GET", "/v1/cluster")
     (node_shown,) = shown["nodes"]
     assert (node_shown["name"], node_shown["address"], node_shown["reachable"]) == ("n1", "a:1", True)
@@ -251,7 +251,7 @@ async def test_the_cluster_is_shown(node: Gateway) -> None:
     assert shown["shards"][0]["leader"] == "n1"
 
 
-async def test_the_digest_is_of_this_nodes_state(node: Gateway) -> None:
+async def test_digest_covers_the_local_state(node: Gateway) -> None:
     before = (await ask(node, "GET", "/v1/cluster/digest"))["shards"][0]
     assert len(before["digest"]) == 32
     await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x"})
@@ -266,7 +266,7 @@ LOCAL = ("/v1/queues", "/v1/queues/jobs", "/v1/queues/jobs/messages")
 
 
 @pytest.mark.parametrize("path", LOCAL)
-async def test_a_local_read_is_answered_without_the_leader_and_says_how_stale_it_is(node: Gateway, path: str) -> None:
+async def test_local_read_needs_no_leader_and_reports_its_staleness(node: Gateway, path: str) -> None:
     await send(node, "jobs", "a")
     whole = await ask(node, "GET", path)
     assert "Trimaran-Staleness-Ms" not in whole.headers
@@ -280,14 +280,14 @@ async def test_a_local_read_is_answered_without_the_leader_and_says_how_stale_it
     assert (await ask(node, "GET", f"{path}?consistency=local")).headers["Trimaran-Staleness-Ms"] == "unknown"
 
 
-async def test_a_local_read_of_what_is_not_there_says_how_stale_that_is(node: Gateway) -> None:
+async def test_local_read_of_a_missing_resource_reports_its_staleness(node: Gateway) -> None:
     missing = await ask(node, "GET", "/v1/queues/missing?consistency=local")
     assert missing.status == 404
     assert missing.headers["Trimaran-Staleness-Ms"] == "3"
 
 
 @pytest.mark.parametrize("path", LOCAL)
-async def test_a_consistency_that_there_is_not_is_refused(node: Gateway, path: str) -> None:
+async def test_unknown_consistency_is_rejected(node: Gateway, path: str) -> None:
     refused = await ask(node, "GET", f"{path}?consistency=eventual")
     assert (refused.status, refused["field"]) == (400, "consistency")
     assert "linearizable, local" in refused["detail"]
@@ -303,12 +303,12 @@ async def test_a_consistency_that_there_is_not_is_refused(node: Gateway, path: s
         ({"wait_ms": 20_001}, "$.wait_ms"),
     ],
 )
-async def test_settings_that_break_a_limit_are_named(node: Gateway, settings: dict[str, Any], field: str) -> None:
+async def test_queue_settings_over_a_limit_are_named(node: Gateway, settings: dict[str, Any], field: str) -> None:
     refused = await ask(node, "PUT", "/v1/queues/new", settings)
     assert (refused.status, refused["field"]) == (400, field)
 
 
-async def test_a_receive_that_does_not_say_waits_as_long_as_the_queue(node: Gateway) -> None:
+async def test_receive_wait_defaults_to_the_queue_setting(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"wait_ms": 20_000, "tags": {"team": "sails"}})
     waiting = asyncio.create_task(ask(node, "POST", "/v1/queues/jobs/receive", {}))
     await node.client.waiting.wait()
@@ -317,7 +317,7 @@ async def test_a_receive_that_does_not_say_waits_as_long_as_the_queue(node: Gate
     assert [message["body"] for message in (await waiting)["messages"]] == ["a"]
 
 
-async def test_a_queue_counts_what_has_happened_and_how_long_the_oldest_ready_message_waits(node: Gateway) -> None:
+async def test_queue_reports_event_counts_and_the_age_of_the_oldest_ready_message(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/dead", {})
     await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 2, "dead_letter_queue": "dead", "lease_ms": 1000})
     await send(node, "jobs", "done", "failed", "cancelled")
@@ -347,7 +347,7 @@ async def test_a_queue_counts_what_has_happened_and_how_long_the_oldest_ready_me
     assert (await ask(node, "GET", "/v1/queues"))["queues"][1]["counts"]["purged"] == 1
 
 
-async def test_a_dead_letter_queue_that_is_not_there_is_told(node: Gateway) -> None:
+async def test_missing_dead_letter_queue_is_reported(node: Gateway) -> None:
     for _ in range(2):
         put = await ask(node, "PUT", "/v1/queues/jobs", {"dead_letter_queue": "nope"})
         (warning,) = put["warnings"]

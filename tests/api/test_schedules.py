@@ -1,4 +1,4 @@
-"""Schedules over HTTP: how they are put, what they tell, and what is refused."""
+"""Schedules over HTTP: creation, status and validation."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ async def put(node: Gateway, **wish: Any) -> Answer:
 
 
 async def waiting(node: Gateway) -> list[dict[str, Any]]:
-    """What is in the queue."""
+    """Return the messages in the queue."""
     return list((await ask(node, "GET", "/v1/queues/jobs/messages"))["messages"])
 
 
-async def test_a_schedule_sends_and_tells_what_it_has_sent(node: Gateway) -> None:
+async def test_schedule_sends_and_reports_its_sends(node: Gateway) -> None:
     made = await put(node, **EVERY | {"message": {"body": "tick", "attributes": {"a": 1}, "priority": 3}})
     assert (made.status, made["changed"]) == (201, True)
     assert made["next"][:2] == ["2023-11-14T22:14:00.000Z", "2023-11-14T22:15:00.000Z"]
@@ -47,7 +47,7 @@ async def test_a_schedule_sends_and_tells_what_it_has_sent(node: Gateway) -> Non
     assert (message["occurrence"], message["priority"]) == ("2023-11-14T22:14:00.000Z", 3)
 
 
-async def test_what_is_told_can_be_put_again_and_changes_nothing(node: Gateway) -> None:
+async def test_schedule_response_can_be_put_again_without_change(node: Gateway) -> None:
     message = {"body_base64": "AP8=", "attributes": {"a": "x"}, "group": "g", "key": "k", "delay_ms": 5, "ttl_ms": 9000}
     await put(node, **CRON | {"message": message, "overlap": "skip", "catch_up": "all", "paused": True})
     told = (await ask(node, "GET", URL)).document
@@ -56,7 +56,7 @@ async def test_what_is_told_can_be_put_again_and_changes_nothing(node: Gateway) 
     assert (again.status, again["changed"], again["next"]) == (200, False, [])
 
 
-async def test_a_paused_schedule_goes_on_where_it_was(node: Gateway) -> None:
+async def test_schedule_resumes_where_it_was_paused(node: Gateway) -> None:
     await put(node, **EVERY)
     node.client.pass_time(0)
     assert (await ask(node, "PATCH", URL, {"paused": True})).status == 204
@@ -70,7 +70,7 @@ async def test_a_paused_schedule_goes_on_where_it_was(node: Gateway) -> None:
     assert [message["occurrence"] for message in await waiting(node)] == ["2023-11-14T22:14:00.000Z"]
 
 
-async def test_what_went_wrong_is_told(node: Gateway) -> None:
+async def test_schedule_reports_failures(node: Gateway) -> None:
     await put(node, **EVERY | {"queue": "none"})
     node.client.pass_time(0)
     node.client.pass_time(60_000)
@@ -79,7 +79,7 @@ async def test_what_went_wrong_is_told(node: Gateway) -> None:
     assert (told["sent"], "last" in told) == (0, False)
 
 
-async def test_what_was_skipped_and_what_was_missed_is_told(node: Gateway) -> None:
+async def test_schedule_reports_skipped_and_missed_runs(node: Gateway) -> None:
     await put(node, **EVERY, overlap="skip")
     for _ in range(3):
         node.client.pass_time(60_000)
@@ -90,7 +90,7 @@ async def test_what_was_skipped_and_what_was_missed_is_told(node: Gateway) -> No
     assert (await ask(node, "GET", URL))["last_missed"] == "2023-11-14T22:17:00.000Z"
 
 
-async def test_schedules_are_listed_page_by_page(node: Gateway) -> None:
+async def test_schedule_list_is_paginated(node: Gateway) -> None:
     for name in "cab":
         await ask(node, "PUT", f"/v1/schedules/{name}", EVERY)
     page = await ask(node, "GET", "/v1/schedules?limit=2")
@@ -100,7 +100,7 @@ async def test_schedules_are_listed_page_by_page(node: Gateway) -> None:
     assert list(needs(ListSchedules())) == [Need(Right.READ_SCHEDULES)]
 
 
-async def test_a_deleted_schedule_is_gone(node: Gateway) -> None:
+async def test_schedule_is_deleted(node: Gateway) -> None:
     await put(node, **EVERY)
     assert (await ask(node, "DELETE", URL)).status == 204
     for method, wish in (("GET", None), ("DELETE", None), ("PATCH", {"paused": True})):
@@ -108,7 +108,7 @@ async def test_a_deleted_schedule_is_gone(node: Gateway) -> None:
         assert (gone.status, gone["type"]) == (404, "urn:trimaran:schedule-not-found")
 
 
-async def test_bytes_come_and_go_in_msgpack(node: Gateway) -> None:
+async def test_schedule_bodies_may_be_bytes_in_msgpack(node: Gateway) -> None:
     assert (await ask(node, "PUT", URL, EVERY | {"message": {"body": b"\xff"}}, form=MSGPACK)).status == 201
     told = await ask(node, "GET", URL, Accept=MSGPACK)
     assert told["message"]["body"] == b"\xff"
@@ -117,7 +117,7 @@ async def test_bytes_come_and_go_in_msgpack(node: Gateway) -> None:
 NEWS = {"cron": "@daily", "topic": "news", "message": {"body": "x"}}
 LARGE = {"message": {"body": "x" * SCHEDULE_MESSAGE_BYTES_MAX, "attributes": {"a": 1}}}
 BAD: list[tuple[dict[str, Any], str, int | None]] = [
-    # what is put instead of, or beside, something good; the field that is named; the limit
+    # the fields that override or extend a valid schedule; the field named in the error; the limit
     (EVERY | {"every_ms": 999}, "$.every_ms", SCHEDULE_EVERY_MS_MIN),
     (EVERY | {"every_ms": 2**70}, "$.every_ms", SCHEDULE_EVERY_MS_MAX),
     (EVERY | {"every_ms": SCHEDULE_EVERY_MS_MAX + 1}, "$.every_ms", SCHEDULE_EVERY_MS_MAX),
@@ -153,7 +153,7 @@ BAD: list[tuple[dict[str, Any], str, int | None]] = [
 
 
 @pytest.mark.parametrize(("wish", "field", "limit"), BAD)
-async def test_what_cannot_be_is_refused_and_nothing_is_asked(
+async def test_invalid_schedule_is_rejected_without_a_cluster_request(
     node: Gateway, wish: dict[str, Any], field: str, limit: int | None
 ) -> None:
     before = len(node.client.asked)
@@ -165,13 +165,13 @@ async def test_what_cannot_be_is_refused_and_nothing_is_asked(
     assert len(node.client.asked) == before
 
 
-async def test_a_name_is_narrow(node: Gateway) -> None:
+async def test_schedule_names_are_restricted(node: Gateway) -> None:
     for name in ("a.fifo", "a%20b", "x" * 81):
         refused = await ask(node, "PUT", f"/v1/schedules/{name}", EVERY)
         assert (refused.status, refused["field"], refused["limit"]) == (400, "schedule", 80)
 
 
-async def test_there_are_so_many_and_no_more(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_schedule_count_is_limited(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.storage.rules.schedules.SCHEDULES_MAX", 1)
     await put(node, **EVERY)
     refused = await ask(node, "PUT", "/v1/schedules/other", EVERY)
@@ -180,7 +180,7 @@ async def test_there_are_so_many_and_no_more(node: Gateway, monkeypatch: pytest.
     assert (await put(node, **EVERY, paused=True)).status == 200
 
 
-async def test_a_schedule_may_publish(node: Gateway) -> None:
+async def test_schedule_may_publish_to_a_topic(node: Gateway) -> None:
     await put(node, every_ms=60_000, topic="news", routing_key="sea.calm", message={"body": "tick"})
     node.client.pass_time(0)
     node.client.pass_time(60_000)

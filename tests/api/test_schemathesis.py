@@ -1,6 +1,6 @@
-"""A live node is asked all that its description allows, and some that it does not: it answers as described.
+"""Sends a live node valid and invalid requests generated from its OpenAPI description, and checks the responses.
 
-The cases are the same every time. `make fuzz EXAMPLES=200` asks more, and others each time.
+The cases are the same in every run. `make fuzz EXAMPLES=200` generates more, and different ones each time.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from trimaran.api.routes import ROUTES
 
 pytestmark = pytest.mark.processes
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "0"))
-"""Requests of each kind to each operation; 0: a few, the same ones every time."""
+"""The requests of each kind per operation. With 0, a few fixed ones are used."""
 HELD = 500
 OPERATIONS = [found.ok() for found in schemathesis.openapi.from_dict(document(ROUTES)).get_all_operations()]
 NOT_HELD_AGAINST = {
-    # A schema cannot say everything: settings at odds, receipts that are none, integers that are written 1.0.
+    # A schema cannot express everything: conflicting settings, malformed receipts, or integers written as 1.0.
     GenerationMode.POSITIVE: [positive_data_acceptance, negative_data_rejection],
     GenerationMode.NEGATIVE: [positive_data_acceptance],
 }
 
 
 class Asked:
-    """A node, asked by an admin, with a queue `jobs`, of whose messages 1 to 500 are leased, and their receipts."""
+    """A node with an admin key, and a queue `jobs` whose messages 1 to 500 are leased, with their receipts."""
 
     def __init__(self, url: str) -> None:
         self.url, self.http = url, requests.Session()
@@ -52,7 +52,7 @@ class Asked:
         self.receipts = [message["receipt"] for message in got]
 
     def ground(self, case: Case) -> None:
-        """Have what was made up meet what is there. What changes whole queues meets another one."""
+        """Point a generated case at existing resources. Operations that change a whole queue get a different queue."""
         whole = case.method in ("PUT", "DELETE") or case.path.endswith("/purge")
         known = {"queue": "other" if whole else "jobs", "message_id": 1 + HELD // 2, "task": 1}
         for name in case.path_parameters or {}:
@@ -90,7 +90,9 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Asked]:
 
 @pytest.mark.parametrize("mode", [GenerationMode.POSITIVE, GenerationMode.NEGATIVE], ids=["sound", "unsound"])
 @pytest.mark.parametrize("operation", OPERATIONS, ids=[operation.label for operation in OPERATIONS])
-def test_a_node_answers_as_it_is_described(asked: Asked, operation: APIOperation, mode: GenerationMode) -> None:
+def test_responses_conform_to_the_openapi_description(
+    asked: Asked, operation: APIOperation, mode: GenerationMode
+) -> None:
     @settings(
         max_examples=EXAMPLES or 4,
         derandomize=not EXAMPLES,
@@ -111,4 +113,4 @@ def test_a_node_answers_as_it_is_described(asked: Asked, operation: APIOperation
     try:
         ask()
     except Unsatisfiable:
-        assert mode is GenerationMode.NEGATIVE  # it takes nothing that could be wrong
+        assert mode is GenerationMode.NEGATIVE  # the operation has no input that could be invalid

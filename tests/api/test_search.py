@@ -1,4 +1,4 @@
-"""Whatever one has in hand, an id, a key, a consumer, a part of a name, is found in all queues that one may see."""
+"""Global search by message ID, key, consumer or part of a name, in all queues that the access key may see."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trimaran.storage.queries.search import answer
 
 
 async def find(node: Gateway, text: str, **headers: str) -> dict[str, Any]:
-    """What is found, without times."""
+    """Return the search results without timestamps."""
     found = await ask(node, "GET", f"/v1/search?text={text}", **headers)
     assert found.status == 200
     places = [(each["queue"], each["message_id"], each["state"], each["by"]) for each in found["messages"]]
@@ -26,7 +26,7 @@ async def find(node: Gateway, text: str, **headers: str) -> dict[str, Any]:
 
 @pytest.fixture
 async def shops(node: Gateway) -> Gateway:
-    """Three queues with messages of one customer, one of them held."""
+    """Create three queues with messages of one customer, one of which is leased."""
     for name in ("orders", "old-orders", "mails"):
         await ask(node, "PUT", f"/v1/queues/{name}", {})
         await send(node, name, "other")
@@ -35,7 +35,7 @@ async def shops(node: Gateway) -> Gateway:
     return node
 
 
-async def test_a_message_is_found_by_its_id_its_key_and_who_holds_it(shops: Gateway) -> None:
+async def test_search_finds_a_message_by_id_key_and_lease_holder(shops: Gateway) -> None:
     keyed = [(name, 2, "delayed", "key") for name in ("mails", "old-orders", "orders")]
     assert await find(shops, "customer%207") == {"messages": keyed}
     assert await find(shops, "customer") == {}, "a key is found as a whole"
@@ -44,18 +44,18 @@ async def test_a_message_is_found_by_its_id_its_key_and_who_holds_it(shops: Gate
     assert [place[0] for place in (await find(shops, "1"))["messages"]] == ["mails", "old-orders", "orders"]
 
 
-async def test_a_name_is_found_by_any_part_and_the_exact_one_first(shops: Gateway) -> None:
+async def test_search_finds_names_by_substring_with_the_exact_match_first(shops: Gateway) -> None:
     await ask(shops, "PUT", "/v1/consumers/orders-worker", {"name": "Works"})
     assert await find(shops, "ORDERS") == {"queues": ["orders", "old-orders"], "consumers": ["orders-worker"]}
 
 
-async def test_all_queues_are_searched_some_at_a_time(shops: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_search_covers_all_queues_in_batches(shops: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = await find(shops, "customer%207")
     monkeypatch.setattr(search, "QUEUES_LOOKED_AT", 1)
     assert await find(shops, "customer%207") == whole
 
 
-async def test_of_very_many_that_one_holds_some_are_found(shops: Gateway) -> None:
+async def test_search_returns_a_subset_for_a_consumer_with_many_leases(shops: Gateway) -> None:
     await send(shops, "mails", *["x"] * 1000)
     await ask(shops, "POST", "/v1/queues/mails/receive", {"max": 1000, "consumer": "greedy"})
     look = answer(shops.client.store, SearchMessages("greedy"))
@@ -64,7 +64,7 @@ async def test_of_very_many_that_one_holds_some_are_found(shops: Gateway) -> Non
     assert len((await find(shops, "greedy"))["messages"]) == search.HELD_MAX
 
 
-async def test_nothing_is_touched_and_nothing_asked_for_is_refused(shops: Gateway) -> None:
+async def test_search_changes_nothing_and_rejects_an_empty_query(shops: Gateway) -> None:
     before = shops.client.store.last_index
     await find(shops, "worker")
     assert shops.client.store.last_index == before
@@ -72,7 +72,7 @@ async def test_nothing_is_touched_and_nothing_asked_for_is_refused(shops: Gatewa
         assert (await ask(shops, "GET", f"/v1/search?text={text}")).status == 400
 
 
-async def test_a_key_finds_what_it_may_see() -> None:
+async def test_search_returns_only_what_the_access_key_may_see() -> None:
     admin, shop, sender = (f"TRI{name * 17}" for name in "ASP")
     async with keyed_gateway() as node:
         for key_id, role, queues in ((admin, "admin", "*"), (shop, "consumer", "shop-*"), (sender, "producer", "*")):
@@ -93,14 +93,14 @@ async def test_a_key_finds_what_it_may_see() -> None:
         assert await find(node, "k", Authorization=basic(sender, "secret")) == {}, "who sends reads no messages"
 
 
-async def test_the_command_tells_what_was_found(shops: Gateway, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_search_command_prints_the_results(shops: Gateway, capsys: pytest.CaptureFixture[str]) -> None:
     url = f"http://127.0.0.1:{shops.port}"
     assert await asyncio.to_thread(run, ["find", "orders", "--url", url]) == 0
     assert "queues: orders, old-orders" in capsys.readouterr().out
     assert await asyncio.to_thread(run, ["find", "nothing", "--url", url]) == 1
 
 
-async def test_a_place_is_found_though_many_queues_before_it_have_that_id(node: Gateway) -> None:
+async def test_search_finds_a_queue_and_id_although_many_earlier_queues_have_that_id(node: Gateway) -> None:
     for number in range(search.QUEUES_LOOKED_AT):
         await ask(node, "PUT", f"/v1/queues/a{number}", {})
         await send(node, f"a{number}", "x")
@@ -108,7 +108,7 @@ async def test_a_place_is_found_though_many_queues_before_it_have_that_id(node: 
     assert await find(node, "jobs/1") == {"messages": [("jobs", 1, "ready", "id")]}
 
 
-async def test_leases_of_one_chunk_are_looked_at_once_and_within_a_budget(
+async def test_search_reads_the_leases_of_a_chunk_once_and_within_a_budget(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await send(node, "jobs", "a", "b")

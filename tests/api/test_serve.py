@@ -1,4 +1,4 @@
-"""What a node's processes are told, and which doors it opens."""
+"""The configuration that a node passes to its processes, and the ports that it opens."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
 
 def shard(config: Config) -> ShardConfig:
-    """What the node's shard is told."""
+    """Return the configuration of the node's shard."""
     child, *_ = _children(config, claim_directory(config.data, config.node, config.members))
     return msgspec.json.decode(child.argv[-1], type=ShardConfig)
 
 
 def certified(data: Path, node: str, seal_key: Path) -> Tls:
-    """A node of a cluster on loopback, as its start leaves it."""
+    """Return the TLS files of a loopback cluster's node, as its startup creates them."""
     config = load({"node": node, "data": str(data / node), "peers": PEERS, "seal_key": str(seal_key)})
     _check_certificates(config)
     files = tls_files(config)
@@ -45,7 +45,7 @@ def certified(data: Path, node: str, seal_key: Path) -> Tls:
     return Tls(files, node)
 
 
-def test_a_single_node_has_no_port_for_others_until_it_is_told_one(tmp_path: Path) -> None:
+def test_single_node_has_no_raft_port_unless_configured(tmp_path: Path) -> None:
     (tmp_path / "a" / "shard-0").mkdir(parents=True)
     alone = shard(load({"data": str(tmp_path / "a")}))
     assert (alone.listen, alone.tls) == ("", None)
@@ -53,7 +53,7 @@ def test_a_single_node_has_no_port_for_others_until_it_is_told_one(tmp_path: Pat
     assert shard(load({"data": str(tmp_path / "b"), "raft": "127.0.0.1:7800"})).tls is not None
 
 
-async def test_who_wants_to_join_a_node_without_such_a_port_is_told_what_to_do(tmp_path: Path) -> None:
+async def test_join_to_a_node_without_a_raft_port_names_the_remedy(tmp_path: Path) -> None:
     (tmp_path / "shard-0").mkdir()
     lone = ShardProcess(shard(load({"data": str(tmp_path)})))
     gateway = Connection(lambda *_: None, lambda _: None)
@@ -66,7 +66,7 @@ async def test_who_wants_to_join_a_node_without_such_a_port_is_told_what_to_do(t
     lone._lifecycle.close()
 
 
-def test_nodes_know_one_another_by_their_seal_key(tmp_path: Path) -> None:
+def test_nodes_authenticate_each_other_with_the_seal_key(tmp_path: Path) -> None:
     key, other = tmp_path / "seal.key", tmp_path / "other.key"
     make(key)
     make(other)
@@ -79,7 +79,7 @@ def test_nodes_know_one_another_by_their_seal_key(tmp_path: Path) -> None:
             shake_hands(server_context.server_context(), client_context.client_context())
 
 
-def test_a_node_with_remote_peers_does_not_start_without_any_secret(tmp_path: Path) -> None:
+def test_startup_with_remote_peers_needs_a_secret(tmp_path: Path) -> None:
     config = load({"data": str(tmp_path), "peers": "n1=127.0.0.1:7800,n2=192.0.2.2:7800"})
     with pytest.raises(SealError, match="create one with `trimaran keys seal-key"):
         _check_certificates(config, is_unsealed(config))

@@ -1,4 +1,4 @@
-"""Topics over HTTP: subscribed, tried, published to, asked about; and what is refused."""
+"""Topics over HTTP: subscriptions, dry runs, publishing and validation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RED = {"colour": ["red"]}
 
 
 async def prepare(node: Gateway) -> None:
-    """A topic `t`; its red messages go to queue `red`, those of orders to `orders`, all to `all`."""
+    """Create a topic `t` that routes red messages to `red`, orders to `orders`, and everything to `all`."""
     for queue in ("red", "orders", "all"):
         await ask(node, "PUT", f"/v1/queues/{queue}", {})
     await ask(node, "PUT", "/v1/topics/t", {})
@@ -38,7 +38,7 @@ async def bodies(node: Gateway, queue: str) -> list[str]:
     return [message["body"] for message in (await ask(node, "GET", f"/v1/queues/{queue}/messages"))["messages"]]
 
 
-async def test_a_publish_reaches_the_queues_of_all_that_want_it(node: Gateway) -> None:
+async def test_publish_reaches_the_queues_of_all_matching_subscriptions(node: Gateway) -> None:
     await prepare(node)
     red = {"body": "a red order", "routing_key": "orders.de", "attributes": {"colour": "red"}, "key": "k"}
     told = await publish(node, red, {"body": "else"})
@@ -61,14 +61,14 @@ async def test_a_publish_reaches_the_queues_of_all_that_want_it(node: Gateway) -
     assert (await ask(node, "GET", "/v1/topics/t"))["published"] == 2
 
 
-async def test_the_position_of_a_message_among_others_of_its_publish_is_right(node: Gateway) -> None:
+async def test_publish_reports_each_messages_position_correctly(node: Gateway) -> None:
     await prepare(node)
     await publish(node, *({"body": str(number)} for number in range(3)))
     received = (await ask(node, "POST", "/v1/queues/all/receive", {"max": 3}))["messages"]
     assert [(each["body"], each["topic_message_id"]) for each in received] == [("0", 1), ("1", 2), ("2", 3)]
 
 
-async def test_a_dry_run_says_who_would_get_it_and_why_others_not(node: Gateway) -> None:
+async def test_publish_dry_run_lists_matches_and_explains_the_rest(node: Gateway) -> None:
     await prepare(node)
     await subscribe(node, "s4", queue="all")
     await ask(node, "DELETE", "/v1/queues/orders")
@@ -87,7 +87,7 @@ async def test_a_dry_run_says_who_would_get_it_and_why_others_not(node: Gateway)
     assert await bodies(node, "all") == [], "nothing was sent"
 
 
-async def test_a_publish_under_a_key_happens_once(node: Gateway) -> None:
+async def test_publish_with_an_idempotency_key_takes_effect_once(node: Gateway) -> None:
     await prepare(node)
     one = await publish(node, {"body": "once"}, Idempotency_Key="k")
     again = await publish(node, {"body": "once"}, Idempotency_Key="k")
@@ -95,7 +95,7 @@ async def test_a_publish_under_a_key_happens_once(node: Gateway) -> None:
     assert await bodies(node, "all") == ["once"]
 
 
-async def test_subscriptions_come_change_and_go(node: Gateway) -> None:
+async def test_subscriptions_are_created_updated_and_deleted(node: Gateway) -> None:
     await prepare(node)
     assert (await subscribe(node, "s1", queue="red", filter=RED)).status == 200
     changed = await subscribe(node, "s1", queue="red", filter={"a": [1]}, filter_on="body")
@@ -115,7 +115,7 @@ async def test_subscriptions_come_change_and_go(node: Gateway) -> None:
     assert (await publish(node, {"body": ""})).status == 404
 
 
-async def test_what_sns_has_said_of_a_topic_is_told(node: Gateway) -> None:
+async def test_topic_shows_its_sns_attributes(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/topics/t", {})
     assert "labels" not in (await ask(node, "GET", "/v1/topics/t")).document
     labels = {"DisplayName": "Orders", "tag:team": "=shop"}
@@ -123,7 +123,7 @@ async def test_what_sns_has_said_of_a_topic_is_told(node: Gateway) -> None:
     assert (await ask(node, "GET", "/v1/topics/t"))["labels"] == labels
 
 
-async def test_msgpack_is_read_as_json_is(node: Gateway) -> None:
+async def test_topics_accept_msgpack_like_json(node: Gateway) -> None:
     await prepare(node)
     path = "/v1/topics/t/subscriptions/s1"
     put = await ask(node, "PUT", path, {"queue": "red", "filter": RED}, form=MSGPACK)
@@ -133,7 +133,7 @@ async def test_msgpack_is_read_as_json_is(node: Gateway) -> None:
     assert [each["queue"] for each in told["messages"][0]["queues"]] == ["red", "all"]
 
 
-async def test_a_queue_that_refuses_is_named_and_nothing_was_published(node: Gateway) -> None:
+async def test_publish_rejected_by_a_queue_names_it_and_delivers_nothing(node: Gateway) -> None:
     await prepare(node)
     await ask(node, "PUT", "/v1/queues/red", {"messages_max": 1})
     await publish(node, {"body": "1", "attributes": {"colour": "red"}})
@@ -145,7 +145,7 @@ async def test_a_queue_that_refuses_is_named_and_nothing_was_published(node: Gat
     assert await bodies(node, "all") == ["1"]
 
 
-async def test_bounds_of_one_publish(node: Gateway) -> None:
+async def test_publish_limits(node: Gateway) -> None:
     await prepare(node)
     with patch.object(publishing, "PUBLISH_COPIES_MAX", 1):
         told = await publish(node, {"body": ""}, {"body": ""})
@@ -192,7 +192,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("method", "path", "content", "status", "field"), REFUSED.values(), ids=REFUSED)
-async def test_what_is_wrong_is_named_and_nothing_happens(
+async def test_invalid_topic_requests_are_rejected_and_change_nothing(
     node: Gateway, method: str, path: str, content: Any, status: int, field: str | None
 ) -> None:
     await prepare(node)
@@ -207,7 +207,7 @@ async def test_what_is_wrong_is_named_and_nothing_happens(
 
 
 @pytest.mark.parametrize(("scope", "ids"), [("topic", [1, 1, 1]), ("group", [1, 1, 3])])
-async def test_fifo_topic_answers_a_repeat_with_its_original(node: Gateway, scope: str, ids: list[int]) -> None:
+async def test_fifo_topic_returns_the_original_for_a_duplicate(node: Gateway, scope: str, ids: list[int]) -> None:
     await ask(node, "PUT", "/v1/queues/audit", {})
     await ask(node, "PUT", "/v1/topics/t", {"fifo": True, "dedup_scope": scope})
     await ask(node, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "audit"})

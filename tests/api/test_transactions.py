@@ -34,7 +34,7 @@ async def out(node: Gateway) -> str:
     return "out"
 
 
-async def test_a_message_is_consumed_and_what_follows_from_it_is_sent_in_one_entry(node: Gateway, out: str) -> None:
+async def test_transaction_acks_and_sends_in_one_entry(node: Gateway, out: str) -> None:
     await send(node, "jobs", *"abcd")
     done, failed, slow, other = await receipts(node, "jobs", lease_ms=10_000)
     asked, index = len(node.client.asked), node.client.store.last_index
@@ -57,7 +57,7 @@ async def test_a_message_is_consumed_and_what_follows_from_it_is_sent_in_one_ent
     assert [(message["body"], message.get("key")) for message in got] == [("f", "k"), ("e", None)]
 
 
-async def test_a_nack_without_a_delay_waits_as_the_queue_says(node: Gateway) -> None:
+async def test_transaction_nack_without_a_delay_uses_the_queue_setting(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"backoff": {"kind": "fixed", "base_ms": 7000, "jitter_percent": 0}})
     await send(node, "jobs", "a")
     await transact(node, nacks=[{"queue": "jobs", "receipts": await receipts(node, "jobs")}])
@@ -65,7 +65,7 @@ async def test_a_nack_without_a_delay_waits_as_the_queue_says(node: Gateway) -> 
     assert page["messages"][0]["due"] == "2023-11-14T22:13:27.000Z"
 
 
-async def test_msgpack_sends_bytes(node: Gateway, out: str) -> None:
+async def test_transaction_sends_bytes_in_msgpack(node: Gateway, out: str) -> None:
     sends = {"sends": [{"queue": out, "messages": [{"body": b"\xff", "attributes": {"raw": b"\x00"}}]}]}
     assert (await ask(node, "POST", "/v1/transactions", sends, form=MSGPACK)).status == 200
     (message,) = (await ask(node, "POST", f"/v1/queues/{out}/receive", {}))["messages"]
@@ -76,7 +76,7 @@ async def test_msgpack_sends_bytes(node: Gateway, out: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["acks", "nacks", "extends"])
-async def test_a_stale_receipt_undoes_everything_and_is_named(node: Gateway, out: str, kind: str) -> None:
+async def test_transaction_with_a_stale_receipt_is_rolled_back_and_names_it(node: Gateway, out: str, kind: str) -> None:
     await send(node, "jobs", *"abcd")
     held = await receipts(node, "jobs")
     gone = [held[1], held[3]]
@@ -96,7 +96,7 @@ async def test_a_stale_receipt_undoes_everything_and_is_named(node: Gateway, out
     assert queue_state(node) == before
 
 
-async def test_of_a_message_named_under_two_leases_the_older_one_is_stale(node: Gateway) -> None:
+async def test_transaction_with_two_leases_of_a_message_finds_the_older_stale(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (old,) = await receipts(node, "jobs", lease_ms=1000)
     node.client.pass_time(2000)
@@ -130,7 +130,7 @@ async def test_of_a_message_named_under_two_leases_the_older_one_is_stale(node: 
         (None, [{"body": "a"}], 404, "queue-not-found", "queue"),
     ],
 )
-async def test_a_send_that_is_refused_undoes_everything_and_is_named(
+async def test_transaction_with_a_rejected_send_is_rolled_back_and_names_it(
     node: Gateway, out: str, settings: dict[str, Any] | None, messages: list[Any], status: int, kind: str, field: str
 ) -> None:
     if settings is not None:
@@ -145,7 +145,7 @@ async def test_a_send_that_is_refused_undoes_everything_and_is_named(
     assert queue_state(node) == before
 
 
-async def test_a_settlement_of_a_queue_that_is_not_there_is_named(node: Gateway) -> None:
+async def test_transaction_names_a_missing_queue_in_a_settlement(node: Gateway) -> None:
     refused = await transact(node, acks=[{"queue": "none", "receipts": [STALE]}])
     assert (refused.status, refused["field"]) == (404, "$.acks[0].queue")
 
@@ -153,7 +153,7 @@ async def test_a_settlement_of_a_queue_that_is_not_there_is_named(node: Gateway)
 # --- retried means once -----------------------------------------------------------------------------------------------
 
 
-async def test_a_transaction_repeated_under_its_key_happens_once(node: Gateway, out: str) -> None:
+async def test_transaction_retry_with_an_idempotency_key_takes_effect_once(node: Gateway, out: str) -> None:
     await send(node, "jobs", "a")
     steps = {
         "acks": [{"queue": "jobs", "receipts": await receipts(node, "jobs")}],
@@ -215,7 +215,7 @@ def sends(count: int, queue: str = "jobs") -> dict[str, Any]:
         (b'{"acks":[{"queue":"jobs","queue":"jobs","receipts":["%s"]}]}' % STALE.encode(), "$", None),
     ],
 )
-async def test_what_no_transaction_may_say_is_named_and_does_nothing(
+async def test_invalid_transaction_is_rejected_and_changes_nothing(
     node: Gateway, steps: Any, field: str, limit: int | None
 ) -> None:
     asked = len(node.client.asked)
@@ -225,5 +225,5 @@ async def test_what_no_transaction_may_say_is_named_and_does_nothing(
     assert len(node.client.asked) == asked
 
 
-async def test_as_many_messages_as_are_allowed(node: Gateway) -> None:
+async def test_transaction_accepts_the_maximum_number_of_messages(node: Gateway) -> None:
     assert (await transact(node, sends=[sends(10)] * 100)).status == 200

@@ -1,7 +1,7 @@
-"""`python -m tests.chaos`: real nodes under real faults. `make chaos` is a full pass.
+"""`python -m tests.chaos` injects real faults into real nodes. `make chaos` runs a full pass.
 
-Each run has a world of its own (`tests.chaos.tools`): nothing outside is touched, and nothing is left behind but the
-logs of a run that failed.
+Each run is isolated in a sandbox of Linux namespaces (`tests.chaos.tools`). It leaves nothing behind except the logs of
+a failed run.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ import msgspec
 from tests.chaos.broken import BROKEN
 from tests.chaos.fault_releases import SWITCHES
 from tests.chaos.faults import FAULTS
-from tests.chaos.run import VERDICT, Plan, Verdict, say, summary
+from tests.chaos.run import VERDICT, Plan, Verdict, print_progress, summary
 from tests.chaos.table import table
-from tests.chaos.tools import in_world, install, obstacle
+from tests.chaos.tools import in_sandbox, install, obstacle
 from tests.releases.checkout import RELEASES, WORKING_TREE, missing_history
 
 SKIPPED = 77
@@ -30,39 +30,39 @@ SKIPPED = 77
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
     parser.add_argument("--runs", type=int, default=14)
-    parser.add_argument("--seconds", type=float, default=180, help="of faults in each run")
-    parser.add_argument("--nodes", default="3,5", help="nodes of the runs in turn, such as 3 or 3,5")
-    parser.add_argument("--faults", default=",".join(FAULTS), help="which, separated by commas")
+    parser.add_argument("--seconds", type=float, default=180, help="how long each run injects faults")
+    parser.add_argument("--nodes", default="3,5", help="cluster sizes to cycle through, such as 3 or 3,5")
+    parser.add_argument("--faults", default=",".join(FAULTS), help="comma-separated faults to inject")
     parser.add_argument(
         "--upgrade-every", type=int, default=3, metavar="N", help="every Nth run starts on an earlier release; 0: none"
     )
     parser.add_argument("--seed", default="1")
     parser.add_argument("--once", action="store_true", help="each fault once and briefly, as many as --seconds allow")
     parser.add_argument(
-        "--broken", default="", choices=("", *BROKEN), help="break a rule, to see whether it is noticed"
+        "--broken", default="", choices=("", *BROKEN), help="inject a bug, to check that the run detects it"
     )
     parser.add_argument("--results", type=Path, help="file to which each run's result is added, as a line of JSON")
-    parser.add_argument("--table", action="store_true", help="only print the table of what --results holds")
+    parser.add_argument("--table", action="store_true", help="only print a table of the results in --results")
     parser.add_argument("--install", action="store_true", help="only install the missing tools, if that can be done")
     arguments = parser.parse_args()
     arguments.faults = tuple(kind for kind in arguments.faults.split(",") if kind)
     arguments.nodes = [int(count) for count in arguments.nodes.split(",")]
     unknown = [kind for kind in arguments.faults if kind not in FAULTS]
     if unknown:
-        parser.error(f"{unknown[0]} is no fault; there are: {', '.join(FAULTS)}")
+        parser.error(f"{unknown[0]} is not a known fault; choose from: {', '.join(FAULTS)}")
     if set(arguments.faults) <= set(SWITCHES) and arguments.faults:
-        arguments.upgrade_every = 1  # these faults happen in no other run
+        arguments.upgrade_every = 1  # these faults occur only in upgrade runs
     return arguments
 
 
 def first_release(number: int, every: int) -> str:
-    """The release on which the run with this number, from 1 on, starts. Empty: the working tree."""
+    """Return the release on which run `number` (from 1) starts, or "" for the working tree."""
     if not every or number % every:
         return ""
     releases = [release for release in RELEASES.values() if release.rolling_upgrade]
     release = releases[-(number // every) % len(releases)]
     if reason := missing_history(release):
-        say(f"the upgrade in run {number} is skipped: {reason}")
+        print_progress(f"the upgrade in run {number} is skipped: {reason}")
         return ""
     return release.name
 
@@ -78,7 +78,7 @@ def main() -> int:
         return 0
     why = obstacle()
     if why is not None:
-        say(f"skipped: {why}")
+        print_progress(f"skipped: {why}")
         return SKIPPED
     verdicts: list[Verdict] = []
     for number in range(arguments.runs):
@@ -93,7 +93,7 @@ def main() -> int:
             first_release(number + 1, arguments.upgrade_every),
         )
         release = plan.release or WORKING_TREE.name
-        say(f"run {number + 1} of {arguments.runs}: seed {plan.seed}, {nodes} nodes of {release}")
+        print_progress(f"run {number + 1} of {arguments.runs}: seed {plan.seed}, {nodes} nodes of {release}")
         verdict = one(plan)
         if verdict is None:
             return 1
@@ -106,16 +106,16 @@ def main() -> int:
 
 
 def one(plan: Plan) -> Verdict | None:
-    """A run in a world of its own. None: it did not come to an end; what it said tells why."""
+    """Execute one run in a new sandbox. Return None if it did not finish; its output then gives the reason."""
     directory = Path(tempfile.mkdtemp(prefix="trimaran-chaos-"))
     argv = (sys.executable, "-m", "tests.chaos.run", msgspec.json.encode(plan).decode(), str(directory))
-    ended = subprocess.run(in_world(argv), check=False)
+    ended = subprocess.run(in_sandbox(argv), check=False)
     verdict = None
     if ended.returncode == 0:
         verdict = msgspec.json.decode((directory / VERDICT).read_bytes(), type=Verdict)
-        say(summary(verdict))
+        print_progress(summary(verdict))
     if verdict is None or verdict.violations:
-        say(f"  logs are kept in {directory}")
+        print_progress(f"  logs are kept in {directory}")
     else:
         shutil.rmtree(directory)
     return verdict

@@ -1,6 +1,6 @@
-"""Nodes that break one rule each, to show that chaos would notice.
+"""Deliberate bugs that each break one guarantee, to show that the chaos tests would detect it.
 
-Runs in every process of every node (`inside/sitecustomize.py`).
+The selected bug is applied in every process of every node (`inside/sitecustomize.py`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import msgspec
 
 
 def no_sync() -> None:
-    """Commits are not synced: they are gone with the power."""
+    """Do not sync commits, so that a power cut loses them."""
     import lmdb
 
     from trimaran.storage.log.files import FolderFile
@@ -28,21 +28,21 @@ def no_sync() -> None:
 
 
 def no_memory() -> None:
-    """What had an effect is forgotten, so that a retry has it again."""
+    """Do not remember outcomes, so that a retried request takes effect again."""
     from trimaran.storage import machine
 
     machine._has_effect = lambda outcome: False
 
 
 def own_clock() -> None:
-    """Leases and delays go by the leader's own wall clock."""
+    """Time leases and delays by the leader's wall clock instead of the cluster clock."""
     from trimaran.cluster.raft.clock import ClusterClock
 
     ClusterClock.now_ms = lambda self: time.time_ns() // 1_000_000  # type: ignore[method-assign]
 
 
 def goes_on() -> None:
-    """A commit that failed is taken for done, as the kernel and LMDB would after a failed sync."""
+    """Treat a failed commit as successful, as the kernel and LMDB would after a failed sync."""
     from trimaran.storage.base.protocols import StorageFailure
     from trimaran.storage.database.disk_store import DiskStore
 
@@ -59,7 +59,7 @@ def goes_on() -> None:
 
 
 def no_checksums() -> None:
-    """What was read is taken for what was written."""
+    """Do not verify checksums on reads."""
     from unittest.mock import ANY
 
     from trimaran.storage import block
@@ -74,7 +74,7 @@ def no_checksums() -> None:
 
 
 def any_token() -> None:
-    """Whoever was once given a message may ack it, also when it is leased to another."""
+    """Accept an ack with any old receipt, even while the message is leased to another consumer."""
     from trimaran.storage.rules import settle as settling
 
     real = settling._settle_chunk
@@ -87,7 +87,7 @@ def any_token() -> None:
 
 
 def no_extension() -> None:
-    """A lease that is extended ends when it would have."""
+    """Ignore lease extensions."""
     from trimaran.storage.operations.settle import Extend
     from trimaran.storage.rules import settle as settling
 
@@ -101,7 +101,7 @@ def no_extension() -> None:
 
 
 def no_fifo() -> None:
-    """A fifo queue is made as one that is not: its groups are nobody's alone, and go on while a message waits."""
+    """Create FIFO queues as standard queues, so that groups are neither exclusive nor blocked by a waiting message."""
     from trimaran.storage.rules import queues
 
     real = queues.put_queue
@@ -114,7 +114,7 @@ def no_fifo() -> None:
 
 
 def no_marks() -> None:
-    """A chunk of which something was ever taken is not marked for filters: they pass over what is left of it."""
+    """Do not mark a chunk for filters once any of its messages was delivered, so that filters skip the rest of it."""
     from trimaran.storage.work import bitmaps
 
     real = bitmaps.marked
@@ -132,4 +132,4 @@ BROKEN: dict[str, Callable[[], None]] = {
     "no-fifo": no_fifo,
     "no-marks": no_marks,
 }
-"""Every broken rule by its name."""
+"""The bugs by name."""

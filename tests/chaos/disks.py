@@ -1,7 +1,7 @@
-"""A disk for each node: an ext4 file system in a file, so that its power can be cut and it can be full.
+"""A disk for each node: a loop-mounted ext4 image that can lose power and fill up.
 
-The images lie in memory: what a file system has synced into its image is what a real disk would hold, and no sync waits
-for this machine's disk. Must run in a world (`tests.chaos.tools`).
+The images are kept in memory. Data that the file system has synced to its image is what a real disk would hold, and no
+sync waits for this machine's disk. This must run in a sandbox (`tests.chaos.tools`).
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from tests.processes.nodes import EXIT_TIMEOUT_S, POLL_S
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
-"""Stop at once, and write nothing more: neither data nor the file system's own journal."""
+"""The shutdown flag that stops all writes immediately, including those of the file system's journal."""
 _PAGE = 4096
 
 
 class Disk:
-    """One node's disk, mounted at `place`. Only of ext4 can the power be cut."""
+    """One node's disk, mounted at `place`. Power cuts work only with ext4."""
 
     def __init__(self, place: Path, size_bytes: int, file_system: str = "ext4") -> None:
         self.place, self.image = place, place.with_suffix(".img")
@@ -34,11 +34,11 @@ class Disk:
         self.mount()
 
     def mount(self) -> None:
-        """Bring it back as it is."""
+        """Mount the image."""
         run("mount", "-o", "loop", str(self.image), str(self.place))
 
     def cut_power(self) -> None:
-        """From now on nothing reaches the disk. What was not synced is lost."""
+        """Stop all writes to the disk. Unsynced data is lost."""
         descriptor = os.open(self.place, os.O_RDONLY)
         try:
             fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("i", NO_LOG_FLUSH))
@@ -46,7 +46,7 @@ class Disk:
             os.close(descriptor)
 
     def unmount(self) -> None:
-        """Take it away. Nobody may use it; threads of a process that was killed may be about to let go of it."""
+        """Unmount the disk, with retries because threads of a killed process may still have files open."""
         deadline_s = time.monotonic() + EXIT_TIMEOUT_S
         while True:
             try:
@@ -58,17 +58,17 @@ class Disk:
             time.sleep(POLL_S)
 
     def power_on(self) -> None:
-        """Mount what is really on the disk."""
+        """Remount the disk, which discards everything that did not reach the image."""
         self.unmount()
         self.mount()
 
     def destroy(self) -> None:
-        """Take it away for ever."""
+        """Unmount the disk and delete its image."""
         self.unmount()
         self.image.unlink()
 
     def fill(self, leave_bytes: int) -> None:
-        """Fill it until only so many bytes are free."""
+        """Fill the disk until only `leave_bytes` are free."""
         found = os.statvfs(self.place)
         size = found.f_bavail * found.f_frsize - leave_bytes
         if size > 0:
@@ -76,7 +76,7 @@ class Disk:
                 os.posix_fallocate(ballast.fileno(), 0, size)
 
     def empty(self) -> None:
-        """Take away what `fill` put there."""
+        """Delete the file that `fill` created."""
         self.ballast.unlink(missing_ok=True)
 
     @property
@@ -86,9 +86,9 @@ class Disk:
 
 
 def flip(path: Path, rng: random.Random, *, count: int = 0, share: float = 0.0) -> None:
-    """Flip a bit in each of `count` pages of a file, or in a share of them, as a bad disk would.
+    """Flip one bit in each of `count` pages of a file, or in a share of its pages, as a faulty disk would.
 
-    LMDB's own two pages are left out: it has no checksum for them.
+    LMDB's two meta pages are skipped, because they have no checksum.
     """
     pages = path.stat().st_size // _PAGE
     with path.open("r+b") as file:

@@ -1,4 +1,4 @@
-"""What a fault is."""
+"""The base class of faults."""
 
 from __future__ import annotations
 
@@ -10,48 +10,48 @@ from collections.abc import Callable
 from tests.chaos.fleet import Fleet
 from tests.processes.nodes import POLL_S
 
-PATIENCE_S = 10.0
-"""How long a fault waits for strace to hold on to a process, and then for the process to meet its end."""
+TIMEOUT_S = 10.0
+"""How long a fault waits for strace to attach to a process and for the process to exit."""
 
 
 class Fault:
-    """Something that goes wrong with `fleet`. `hold_s` is how long it goes on, at least and at most."""
+    """A fault injected into `fleet`. `hold_s` is its minimum and maximum duration."""
 
     name = ""
     how = ""
-    """How it is made, for the table in docs/internals/testing.md."""
+    """How the fault is injected, for the table of results."""
     layer = "node"
-    goes_alone = False
+    runs_alone = False
     keeps_majority = True
-    """Whether the cluster can go on writing meanwhile."""
+    """Whether the cluster can accept writes during the fault."""
     hold_s = (2.0, 8.0)
 
     def __init__(self, fleet: Fleet, rng: random.Random) -> None:
         self.fleet, self.rng = fleet, rng
         self.names = list(fleet.nodes)
         self.hit: list[str] = []
-        """The nodes it was done to: they may end by themselves until everything is healed."""
+        """The affected nodes. They may exit on their own until the fault is healed."""
 
     async def inject(self) -> str:
-        """Make it so; returns what was done."""
+        """Inject the fault, and return a description of what was done."""
         raise NotImplementedError
 
     async def heal(self) -> None:
-        """End it."""
+        """Remove the fault."""
         raise NotImplementedError
 
-    async def mend(self) -> str:
-        """Wait for what must come right by itself after the end; returns what came. All nodes serve after that."""
+    async def await_repair(self) -> str:
+        """Wait for any automatic repair after `heal`, and describe it. All nodes serve requests afterwards."""
         return ""
 
     def some(self, count: int) -> list[str]:
-        """So many nodes, whichever."""
+        """Return `count` random nodes."""
         return sorted(self.rng.sample(self.names, count))
 
 
-async def comes(condition: Callable[[], bool], patience_s: float = PATIENCE_S) -> bool:
-    """Whether `condition` becomes true in time."""
-    deadline_s = time.monotonic() + patience_s
+async def wait_until(condition: Callable[[], bool], timeout_s: float = TIMEOUT_S) -> bool:
+    """Return whether `condition` becomes true before the timeout."""
+    deadline_s = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline_s:
             return False

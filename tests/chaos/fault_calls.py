@@ -1,4 +1,4 @@
-"""Faults at a certain system call of a node: strace kills it there, or has the call fail."""
+"""Faults at a specific system call: strace kills the node at that call, or makes the call fail."""
 
 from __future__ import annotations
 
@@ -7,18 +7,17 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.chaos.fault import Fault, comes
+from tests.chaos.fault import Fault, wait_until
 from tests.chaos.fleet import RECOVERY_S, Fleet
 from tests.processes.nodes import POLL_S
 from trimaran.storage.database.lmdb_tables import INCOMING
 
 
 async def strike(fleet: Fleet, name: str, calls: str, effect: str, number: int, until: str = "") -> str:
-    """Have strace hold on to a node's shard until something happens to it at a certain call; says what came.
+    """Attach strace to a node's shard, inject `effect` at the given call, and describe the result.
 
-    It is waited for no longer than for the node `until` to be ready.
-
-    NB: no --seccomp-bpf: with it, strace 6.1 does not send the signal.
+    If `until` names a node, stop waiting once that node is ready. Do not add --seccomp-bpf: with it, strace 6.1 does
+    not send the signal.
     """
     pid = await _shard(fleet, name)
     trace = fleet.directory / f"{name}.strace"
@@ -29,25 +28,25 @@ async def strike(fleet: Fleet, name: str, calls: str, effect: str, number: int, 
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.DEVNULL,
     )
-    told = f"{effect} at {name}'s {calls} number {number}"
+    description = f"{effect} at {name}'s {calls} number {number}"
 
     def ends() -> bool:
-        return _has_ended(pid)
+        return _has_exited(pid)
 
     try:
-        if await (_comes_before_ready(fleet, ends, until) if until else comes(ends)):
-            return told
+        if await (_happens_before_ready(fleet, ends, until) if until else wait_until(ends)):
+            return description
         if trace.exists() and "INJECTED" in trace.read_text():
-            fleet.trouble.append(f"{name} lives on after {told}")
-        return f"{told}, which did not come"
+            fleet.trouble.append(f"{name} is still running after {description}")
+        return f"{description}, which was never reached"
     finally:
         if process.returncode is None:
             process.kill()
         await process.wait()
 
 
-async def _comes_before_ready(fleet: Fleet, condition: Callable[[], bool], name: str) -> bool:
-    """Whether `condition` becomes true before a node is ready, however slowly that starts."""
+async def _happens_before_ready(fleet: Fleet, condition: Callable[[], bool], name: str) -> bool:
+    """Return whether `condition` becomes true before the node is ready, even if it starts slowly."""
     deadline_s = time.monotonic() + RECOVERY_S
     while not (has_come := condition()) and time.monotonic() < deadline_s:
         if fleet.is_running(name) and (await fleet.call(name, "GET", "/readyz"))[0] == 200:
@@ -57,7 +56,7 @@ async def _comes_before_ready(fleet: Fleet, condition: Callable[[], bool], name:
 
 
 async def _shard(fleet: Fleet, name: str) -> int:
-    """The process of a node's shard, as soon as there is one."""
+    """Wait for a node's shard process and return its PID."""
     found = None
 
     def is_there() -> bool:
@@ -65,13 +64,13 @@ async def _shard(fleet: Fleet, name: str) -> int:
         found = fleet.shard_pid(name)
         return found is not None
 
-    await comes(is_there, RECOVERY_S)
+    await wait_until(is_there, RECOVERY_S)
     assert found is not None, f"{name} has no shard"
     return found
 
 
 class Strike(Fault):
-    """Something happens to a shard at the Nth write of its store: nothing else in it makes these calls."""
+    """A fault at the Nth write to a shard's store. No other code in the shard makes these system calls."""
 
     hold_s = (0.5, 2.0)
     calls = "pwrite64,pwritev,pwritev2,fdatasync"
@@ -80,11 +79,11 @@ class Strike(Fault):
     async def inject(self) -> str:
         name = await self.fleet.leader_now() if self.rng.random() < 0.5 else self.some(1)[0]
         self.hit = [name]
-        self.fleet.may_end(name, may=True)
+        self.fleet.may_exit(name, may=True)
         return await strike(self.fleet, name, self.calls, self.effect, self.rng.randint(1, 12))
 
     async def heal(self) -> None:
-        pass  # it is started again as soon as it has ended
+        pass  # the fleet restarts the node as soon as it exits
 
 
 class KillAtCommit(Strike):
@@ -94,22 +93,22 @@ class KillAtCommit(Strike):
 
 class SyncFails(Strike):
     name = "sync-fails"
-    how = "strace has the Nth fdatasync fail with EIO: the node must end at once"
+    how = "strace fails the Nth fdatasync with EIO: the node must exit immediately"
     calls = "fdatasync"
     effect = "error=EIO"
 
 
 class WriteFails(Strike):
     name = "write-fails"
-    how = "strace has the Nth write fail with EIO: the node must end at once"
+    how = "strace fails the Nth write with EIO: the node must exit immediately"
     calls = "pwrite64,pwritev,pwritev2"
     effect = "error=EIO"
 
 
 class Wipe(Fault):
-    """A node loses its disk and gets everything anew from its peers."""
+    """A node loses its disk and is restored from its peers."""
 
-    name, how, goes_alone = "wipe", "SIGKILL, the data directory removed, started empty", True
+    name, how, runs_alone = "wipe", "SIGKILL, the data directory removed, started empty", True
 
     async def inject(self) -> str:
         self.hit = self.some(1)
@@ -123,50 +122,50 @@ class Wipe(Fault):
 
 
 class KillAtInstall(Wipe):
-    """A wiped node is killed at the Nth write, sync or rename of the copy that it gets."""
+    """A wiped node is killed at the Nth write, sync or rename of the snapshot that it receives."""
 
     name = "kill-at-install"
-    how = "strace kills a wiped node at its Nth write or sync, or rename, while it takes bodies and state, N = 1 … 12"
+    how = "strace kills a wiped node at its Nth write, sync or rename while it installs a snapshot, N = 1 … 12"
     hold_s = (0.0, 1.0)
 
     async def inject(self) -> str:
-        told, name = await super().inject(), self.hit[0]
-        self.fleet.may_end(name, may=True)
+        description, name = await super().inject(), self.hit[0]
+        self.fleet.may_exit(name, may=True)
         self.fleet.up(name)
-        call, most = self.rng.choice(
+        call, count_max = self.rng.choice(
             (("pwritev,pwritev2", 12), ("pwrite64", 12), ("fsync", 4), ("ftruncate", 2), ("rename", 4))
         )
-        number = self.rng.randint(1, most)
-        return f"{told}, " + await strike(self.fleet, name, call, "signal=SIGKILL", number, until=name)
+        number = self.rng.randint(1, count_max)
+        return f"{description}, " + await strike(self.fleet, name, call, "signal=SIGKILL", number, until=name)
 
 
 class KillAtCopy(Wipe):
-    """The leader is killed while it makes, checks or sends a copy for a wiped node.
+    """The leader is killed while it creates, verifies or sends a snapshot for a wiped node.
 
-    It does that in pieces. Consumers have it call pread64, too.
+    It reads the snapshot in chunks. Receives also cause calls to pread64.
     """
 
     name = "kill-at-copy"
-    how = "strace kills the leader while it copies its store for a wiped node, at its Nth read of a file, N = 1 … 6"
+    how = "strace kills the leader at its Nth file read while it sends a snapshot to a wiped node, N = 1 … 6"
     keeps_majority = False
     hold_s = (0.0, 1.0)
 
     async def inject(self) -> str:
-        told = await super().inject()
+        description = await super().inject()
         wiped, leader = self.hit[0], await self.fleet.leader_now()
-        self.fleet.up(wiped)  # takes longer to start than strace to hold on to the leader
+        self.fleet.up(wiped)  # strace attaches to the leader before the node has started
         if leader == wiped:
-            return f"{told}, which led until then"
+            return f"{description}, which led until then"
         self.hit.append(leader)
-        self.fleet.may_end(leader, may=True)
+        self.fleet.may_exit(leader, may=True)
         number = self.rng.randint(1, 6)
-        return f"{told}, " + await strike(self.fleet, leader, "pread64", "signal=SIGKILL", number, until=wiped)
+        return f"{description}, " + await strike(self.fleet, leader, "pread64", "signal=SIGKILL", number, until=wiped)
 
 
 class KillCopier(Wipe):
-    """The leader is killed while it sends a copy to a wiped node."""
+    """The leader is killed while it sends a snapshot to a wiped node."""
 
-    name, how = "kill-copier", "a node is wiped, and the leader gets SIGKILL while it sends the copy"
+    name, how = "kill-copier", "a node is wiped, and the leader gets SIGKILL while it sends the snapshot"
     keeps_majority = False
 
     async def inject(self) -> str:
@@ -174,20 +173,20 @@ class KillCopier(Wipe):
         wiped = self.hit[0]
         directory = self.fleet.nodes[wiped].directory / "shard-0"
         self.fleet.up(wiped)
-        copied = await _comes_before_ready(self.fleet, lambda: any(directory.rglob(f"{INCOMING}*")), wiped)
+        copied = await _happens_before_ready(self.fleet, lambda: any(directory.rglob(f"{INCOMING}*")), wiped)
         leader = await self.fleet.leader_now()
         if leader != wiped:
             self.hit.append(leader)
             self.fleet.down(leader)
-        return f"wiped {wiped}, killed {leader} " + ("while it sent the copy" if copied else "without a copy")
+        return f"wiped {wiped}, killed {leader} " + ("during the snapshot" if copied else "without a snapshot")
 
     async def heal(self) -> None:
         for name in self.hit:
             self.fleet.up(name)
 
 
-def _has_ended(pid: int) -> bool:
-    """Whether a process has ended; nobody may have asked for its exit code yet."""
+def _has_exited(pid: int) -> bool:
+    """Return whether a process has exited. A zombie counts as exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] in "ZX"
     except OSError:

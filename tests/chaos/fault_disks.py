@@ -1,4 +1,4 @@
-"""Faults of disks: no power, no room, and damage."""
+"""Disk faults: power cuts, full disks, and corruption."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.chaos.fleet import DISK_RESERVE_BYTES, MIB
 
 
 class PowerCut(Fault):
-    """The power of all nodes goes at once: what was not synced is gone."""
+    """All nodes lose power at the same time, and with it all unsynced data."""
 
     name, keeps_majority = "power-cut", False
     how = "EXT4_IOC_SHUTDOWN without log flush on all nodes' disks, then SIGKILL, umount, mount, start"
@@ -21,7 +21,7 @@ class PowerCut(Fault):
     async def inject(self) -> str:
         self.hit = self.names
         for name in self.hit:
-            self.fleet.may_end(name, may=True)
+            self.fleet.may_exit(name, may=True)
         for name in self.hit:
             self.fleet.disks[name].cut_power()
         for name in self.hit:
@@ -35,7 +35,7 @@ class PowerCut(Fault):
 
 
 class DiskLow(Fault):
-    """Less than the reserve is free on a majority: publishing is refused, the rest goes on."""
+    """A majority has less free space than the reserve. Sends are rejected, and everything else still works."""
 
     name, how, keeps_majority = "disk-low", "a ballast file leaves less than the reserve on a majority", False
 
@@ -43,7 +43,7 @@ class DiskLow(Fault):
         self.hit = self.some(self.fleet.majority)
         for name in self.hit:
             self.fleet.disks[name].fill(DISK_RESERVE_BYTES // 4)
-        return f"little room at {', '.join(self.hit)}"
+        return f"low disk space on {', '.join(self.hit)}"
 
     async def heal(self) -> None:
         for name in self.hit:
@@ -51,24 +51,24 @@ class DiskLow(Fault):
 
 
 class DiskFull(DiskLow):
-    """Nothing at all is free on one node: it ends when a commit does not fit, and comes back when there is room."""
+    """One node has no free space. It exits when a commit fails, and recovers once there is space again."""
 
     name, how, keeps_majority = "disk-full", "a ballast file leaves 64 KiB on one node, so that commits fail", True
 
     async def inject(self) -> str:
         self.hit = self.some(1)
-        self.fleet.may_end(self.hit[0], may=True)
+        self.fleet.may_exit(self.hit[0], may=True)
         self.fleet.disks[self.hit[0]].fill(MIB // 16)
-        return f"no room at {self.hit[0]}"
+        return f"disk full on {self.hit[0]}"
 
 
 class Damage(Fault):
-    """A stopped node's state is damaged. It gets everything anew from its peers by itself once it reads any of that.
+    """A stopped node's state is corrupted. When the node reads the damaged data, it restores itself from its peers.
 
-    NB: a node that starts late finds a copy waiting for it, which takes the damage away before anybody has read it.
+    A node that starts late receives a snapshot, which can replace the damaged data before it is read.
     """
 
-    goes_alone = True
+    runs_alone = True
 
     def damage(self, path: Path) -> None:
         raise NotImplementedError
@@ -82,30 +82,30 @@ class Damage(Fault):
         return f"{self.name} at {name}"
 
     async def prepare(self, name: str) -> None:
-        """Wait until there is enough to damage at a node, and remember what it has said so far."""
+        """Wait until the node has enough data to corrupt, and record the current size of its log output."""
         self.hit = [name]
         await self.fleet.compacted()
-        self.fleet.may_end(name, may=True)
+        self.fleet.may_exit(name, may=True)
         self.node = self.fleet.nodes[name]
         self.file = self.node.directory / "shard-0" / "store" / "state" / "data.mdb"
-        self.said_bytes = self.node.log.stat().st_size
+        self.log_offset = self.node.log.stat().st_size
 
     async def heal(self) -> None:
         pass
 
-    async def mend(self) -> str:
+    async def await_repair(self) -> str:
         await self.fleet.recovered()
         await self.fleet.scrubbed()
         self.noticed = self.times("the store is damaged")
         return f"noticed {self.noticed} times, repaired {self.times('the replica is repaired')} times"
 
     def times(self, event: str) -> int:
-        """How often the node has said so since."""
-        return self.node.log.read_bytes()[self.said_bytes :].count(f'"{event}"'.encode())
+        """Return how often the node has logged `event` since `prepare`."""
+        return self.node.log.read_bytes()[self.log_offset :].count(f'"{event}"'.encode())
 
 
 class FlippedBits(Damage):
-    """Bits flip under a running follower. A scrub that begins at once must find it."""
+    """Bits flip on the disk of a running follower. A scrub started immediately afterwards must detect it."""
 
     name = "flipped-bits"
     how = "a bit flipped in every tenth page of a running follower's store, then a scrub; it must repair itself"
@@ -115,18 +115,18 @@ class FlippedBits(Damage):
         name = self.rng.choice([name for name in self.names if name != leader])
         await self.prepare(name)
         self.process = self.node.process
-        # The state alone has so few pages in use that all may be missed.
+        # Corrupt the log too: the state uses so few pages that all of them could be missed.
         for path in (self.file, *sorted(self.file.parents[1].glob("log/*.log"))):
             with suppress(FileNotFoundError):  # a segment may be dropped meanwhile
                 flip(path, self.rng, share=0.1)
         await self.fleet.call(name, "POST", "/v1/cluster/scrub")
         return f"{self.name} at {name}"
 
-    async def mend(self) -> str:
-        told = await super().mend()
+    async def await_repair(self) -> str:
+        description = await super().await_repair()
         if not self.noticed and self.node.process is self.process:
             self.fleet.trouble.append(f"{self.hit[0]} did not notice that a tenth of its store is damaged")
-        return told
+        return description
 
 
 class FewFlippedBits(Damage):
@@ -140,5 +140,5 @@ class LostTail(Damage):
     name, how = "lost-tail", "the last three quarters of a stopped node's data.mdb cut off; it repairs itself"
 
     def damage(self, path: Path) -> None:
-        used_bytes = len(path.read_bytes().rstrip(b"\0"))  # what is reserved behind it would not be missed
+        used_bytes = len(path.read_bytes().rstrip(b"\0"))  # losing only the preallocated tail would be harmless
         os.truncate(path, used_bytes // 4)

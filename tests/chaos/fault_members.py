@@ -1,4 +1,4 @@
-"""Nodes that come and go."""
+"""Membership changes."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from tests.chaos.fault import Fault
 
 
 class Replace(Fault):
-    """New nodes become members, and as many others, half the time the leader among them, are removed for ever."""
+    """New nodes are added, and as many others are removed permanently. Half the time the leader is one of them."""
 
-    name, how = "replace", "trimaran's members changed: a new node added, another removed, half the time the leader"
-    goes_alone = True
+    name, how = "replace", "a new node added, another removed, half the time the leader"
+    runs_alone = True
     hold_s = (0.0, 1.0)
     count = 1
 
     async def inject(self) -> str:
-        new = [await self.fleet.enlist() for _ in range(self.count)]
+        new = [await self.fleet.add_member() for _ in range(self.count)]
         leader = await self.fleet.leader_now()
         others = [name for name in self.names if name != leader]
         gone = self.rng.sample(others, self.count)
         if self.rng.random() < 0.5 and leader in self.names:
             gone[0] = leader
         for name in gone:
-            await self.fleet.dismiss(name)
+            await self.fleet.remove_member(name)
         return f"{', '.join(new)} in, {', '.join(gone)} out"
 
     async def heal(self) -> None:

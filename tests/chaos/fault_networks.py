@@ -1,10 +1,10 @@
-"""Faults of the network: who does not hear whom, what is lost, what is late."""
+"""Network faults: partitions, packet loss and delay."""
 
 from __future__ import annotations
 
 import time
 
-from tests.chaos.fault import Fault, comes
+from tests.chaos.fault import Fault, wait_until
 from tests.chaos.network import HUB, RAFT_PORT, between
 from tests.chaos.proxy import SlowLink
 
@@ -19,9 +19,9 @@ class Cut(Fault):
         return between([one], self.names), f"{one} from the others"
 
     async def inject(self) -> str:
-        self.fleet.network.cuts, told = await self.cuts()
+        self.fleet.network.cuts, description = await self.cuts()
         self.fleet.network.apply()
-        return f"cut {told}"
+        return f"cut {description}"
 
     async def heal(self) -> None:
         self.fleet.network.cuts = set()
@@ -52,14 +52,14 @@ class CutAll(Cut):
 
 
 class CutOneWay(Cut):
-    name, how = "cut-one-way", "one node, half the time the leader, is not heard, or does not hear"
+    name, how = "cut-one-way", "one node, half the time the leader, cannot send, or cannot receive"
 
     async def cuts(self) -> tuple[set[tuple[str, str]], str]:
         one = await self.fleet.leader_now() if self.rng.random() < 0.5 else self.some(1)[0]
         others = [name for name in self.names if name != one]
         if self.rng.random() < 0.5:
-            return {(one, other) for other in others}, f"what {one} says"
-        return {(other, one) for other in others}, f"what {one} would hear"
+            return {(one, other) for other in others}, f"traffic from {one}"
+        return {(other, one) for other in others}, f"traffic to {one}"
 
 
 class CutRing(Cut):
@@ -92,7 +92,7 @@ class Loss(Fault):
 
 
 class SlowLinks(Fault):
-    """Every connection between nodes is delayed by a time of its own, so that connections overtake one another."""
+    """Each connection between nodes gets a different delay, so that traffic is reordered across connections."""
 
     name, layer = "slow-links", "network"
     how = "connections between nodes lead through a proxy that delays each by up to 20 to 200 ms, unevenly"
@@ -113,11 +113,11 @@ class SlowLinks(Fault):
         return f"links slow by up to {delay_max_s * 1000:.0f} ms"
 
     async def redial(self) -> None:
-        """Let what was dialled before end in a reset."""
+        """Wait for the existing connections to be reset, then allow new ones."""
         deadline_s = time.monotonic() + 0.3
-        await comes(lambda: time.monotonic() > deadline_s)
+        await wait_until(lambda: time.monotonic() > deadline_s)
         for name in self.names:
-            self.fleet.network.let(name)
+            self.fleet.network.allow_connections(name)
 
     async def heal(self) -> None:
         for name in self.names:

@@ -1,4 +1,4 @@
-"""Faults of processes: they are killed, paused and stopped."""
+"""Process faults: nodes are killed, paused and stopped."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class RollingRestart(Fault):
     """SIGTERM to one node after the other, each started again and waited for."""
 
     name, how = "rolling-restart", "SIGTERM to each node in turn, the leader last, each waited for"
-    goes_alone = True
+    runs_alone = True
     hold_s = (0.0, 0.0)
 
     async def inject(self) -> str:

@@ -34,18 +34,18 @@ class SwitchBySnapshot(SwitchRelease):
     """The node stays down until the leader has dropped the log that it needs."""
 
     name, how = "switch-by-snapshot", "the same, with a downtime after which the node needs a snapshot"
-    goes_alone = True
+    runs_alone = True
     hold_s = (0.0, 0.0)
 
     async def inject(self) -> str:
-        told = await super().inject()
+        description = await super().inject()
         self._installs = self._count_installs()
         asked = self.rng.choice([name for name in self.names if name not in self.hit])
         await force_snapshot(self.fleet, asked, "ballast")
         await self.fleet.call(asked, "DELETE", "/v1/queues/ballast")
-        return told
+        return description
 
-    async def mend(self) -> str:
+    async def await_repair(self) -> str:
         async def is_installed() -> bool:
             return self._count_installs() > self._installs
 

@@ -1,8 +1,8 @@
-"""All that goes wrong. A fault is a small class: `inject` makes it so and says what it did, `heal` ends it.
+"""The catalogue of faults. Each is a small class: `inject` starts the fault and describes it, and `heal` removes it.
 
-Faults of different layers (nodes, network, clock) may go on at the same time; of one layer, one at a time. What
-destroys a node's data goes on alone: nothing is promised when one node's data is gone and another's is cut off. So does
-what waits for nodes to become ready.
+Faults in different layers (nodes, network, clock) may overlap, but each layer has one at a time. A fault that destroys
+a node's data runs alone, because nothing is guaranteed when one node has lost its data and another is partitioned. A
+fault that waits for nodes to become ready also runs alone.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ FAULTS = {kind.name: kind for kinds in FAMILIES.values() for kind in kinds}
 
 
 def spread(names: Sequence[str], rng: random.Random) -> list[str]:
-    """Faults in an order that has one of every family before the second of any."""
+    """Return the faults in a random order in which every family occurs once before any occurs twice."""
     families = [[kind.name for kind in kinds if kind.name in names] for kinds in FAMILIES.values()]
     rng.shuffle(families)
     for family in families:

@@ -1,4 +1,4 @@
-"""Real nodes, each in a network namespace and on a disk of its own, kept running as systemd would keep them."""
+"""Real nodes, each with its own network namespace and disk, restarted on exit as systemd would restart them."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from tests.releases.checkout import WORKING_TREE, Checkout
 
 MIB = 1024 * 1024
 INSIDE = Path(__file__).parent / "inside"
-"""What Python finds there runs at the start of every process of a node."""
+"""The directory with the sitecustomize.py that runs at the start of every node process."""
 RESTART_S = 0.5
-"""A node that ends again and again is started so often at most."""
+"""The minimum time between two starts of a node."""
 DISK_BYTES = 512 * MIB
 DISK_RESERVE_BYTES = 32 * MIB
 RECOVERY_S = 90.0
 """How long a healed cluster may take until every node serves."""
 COMPACTED_ENTRIES = 300
-"""So many that some of them are needed no more."""
-NEVER_SAID = frozenset(
+"""The number of entries after which some of the log has been compacted away."""
+FORBIDDEN_EVENTS = frozenset(
     {
         "shard failed",
         "gateway failed",
@@ -44,16 +44,16 @@ NEVER_SAID = frozenset(
         "a replica contradicts what is certain here, and is left",
     }
 )
-"""What no node may say, whatever was done to it: a defect speaks, and starting again may hide it."""
+"""Log events that no fault may cause. Each indicates a bug that a restart could otherwise hide."""
 SETTINGS = (
     "--insecure-listen",
     *("--room-reserve-bytes", str(DISK_RESERVE_BYTES)),
-    *("--request-timeout-ms", "3000"),  # so that outcomes are unknown now and then
+    *("--request-timeout-ms", "3000"),  # so that some requests have an unknown outcome
 )
 
 
 class Fleet(Cluster):
-    """`async with Fleet(directory, 3) as fleet`, in a world of its own. Logs go to `directory`."""
+    """`async with Fleet(directory, 3) as fleet`, inside a sandbox. Logs are written to `directory`."""
 
     request_timeout_s = 5.0
     start_timeout_s = RECOVERY_S
@@ -65,9 +65,9 @@ class Fleet(Cluster):
         self.network, self.authority = Network(), Authority(directory / "certs")
         self.disks: dict[str, Disk] = {}
         self.trouble: list[str] = []
-        """What nodes did that nothing explains."""
+        """Node behaviour that no injected fault explains."""
         self._wanted: set[str] = set()
-        self._may_end: set[str] = set()
+        self._may_exit: set[str] = set()
         self._started_s: dict[str, float] = {}
         self.base_release = release
         """The release on which new nodes start, and to which upgraded nodes may go back."""
@@ -76,13 +76,13 @@ class Fleet(Cluster):
         for number in range(1, count + 1):
             self._add_node(f"n{number}")
         self.named = count
-        """Nodes there ever were: a name is never used again."""
+        """The number of nodes created so far. Names are never reused."""
         self.serving = list(self.nodes)
-        """The nodes that clients may ask, kept up to date."""
+        """The nodes that clients may currently use. The list is updated in place."""
         self.configure()
 
     def _add_node(self, name: str) -> Node:
-        """Add a node as it is started, but for its peers."""
+        """Add a node with its complete command line, except for `--peers`."""
         http, raft = (f"{self.network.address(name)}:{port}" for port in (HTTP_PORT, RAFT_PORT))
         place = Path("/run") / self.directory.name / name
         files = self.authority.files(name)
@@ -104,11 +104,11 @@ class Fleet(Cluster):
 
     @property
     def majority(self) -> int:
-        """How many nodes are a majority."""
+        """The number of nodes that form a majority."""
         return len(self.nodes) // 2 + 1
 
     def configure(self) -> None:
-        """Name all nodes in the configuration of each, from its next start on."""
+        """Set every node's `--peers` to the current nodes, effective at its next start."""
         peers = ",".join(f"{node.name}={node.raft}" for node in self.nodes.values())
         for node in self.nodes.values():
             argv = node.argv[: node.argv.index("--peers")] if "--peers" in node.argv else node.argv
@@ -142,17 +142,17 @@ class Fleet(Cluster):
         self.nodes[name].kill()
 
     def up(self, name: str) -> None:
-        """Have a node running from now on."""
+        """Start a node if necessary, and keep it running."""
         self._wanted.add(name)
         if not self.is_running(name):
             self._start(name)
 
-    def may_end(self, name: str, *, may: bool) -> None:
-        """Say whether something was done to a node that may make it end by itself. It is started again anyway."""
-        (self._may_end.add if may else self._may_end.discard)(name)
+    def may_exit(self, name: str, *, may: bool) -> None:
+        """Set whether an injected fault may make the node exit. The node is restarted either way."""
+        (self._may_exit.add if may else self._may_exit.discard)(name)
 
     def is_running(self, name: str) -> bool:
-        """Whether the node's first process lives."""
+        """Return whether the node's supervisor process is running."""
         process = self.nodes[name].process
         return process is not None and process.poll() is None
 
@@ -170,8 +170,8 @@ class Fleet(Cluster):
 
     # --- members ------------------------------------------------------------------------------------------------------
 
-    async def enlist(self) -> str:
-        """Have one more node become a member that votes; returns its name."""
+    async def add_member(self) -> str:
+        """Add a new node, wait until it is a voter, and return its name."""
         self.named += 1
         name = f"n{self.named}"
         node = self._add_node(name)
@@ -187,8 +187,8 @@ class Fleet(Cluster):
         self.serving.append(name)
         return name
 
-    async def dismiss(self, name: str) -> None:
-        """Have a node be no member any more, and switch it off."""
+    async def remove_member(self, name: str) -> None:
+        """Remove a node from the cluster and shut it down."""
         self.serving.remove(name)
         await self._change(f"{name} is removed", "DELETE", name, None)
         self.down(name)
@@ -216,22 +216,24 @@ class Fleet(Cluster):
             for name in sorted(self._wanted):
                 if self.is_running(name) or time.monotonic() < self._started_s.get(name, 0.0) + RESTART_S:
                     continue
-                if name not in self._may_end:
-                    self.trouble.append(f"{name} ended by itself: {self._last_words(name)}")
+                if name not in self._may_exit:
+                    self.trouble.append(f"{name} exited unexpectedly: {self._recent_errors(name)}")
                 self._start(name)
             await asyncio.sleep(POLL_S)
 
-    def _last_words(self, name: str) -> str:
+    def _recent_errors(self, name: str) -> str:
         lines = self.nodes[name].log.read_text(errors="replace").splitlines()
         return " | ".join(line for line in lines[-30:] if '"critical"' in line or '"error"' in line)[-2000:]
 
     def defects(self) -> list[str]:
-        """What nodes have said, those that are gone among them, that no fault explains."""
+        """Return the log events that no fault explains, including those of removed nodes."""
         logs = sorted(self.directory.glob("n*.log"))
-        return [f"{log.stem} says {what}" for log in logs for what in never_said(log.read_text(errors="replace"))]
+        return [
+            f"{log.stem} logged {what}" for log in logs for what in forbidden_events(log.read_text(errors="replace"))
+        ]
 
     def shard_pid(self, name: str) -> int | None:
-        """The process that writes to the node's disk."""
+        """Return the PID of the node's shard, the process that writes to its disk."""
         if not self.is_running(name):
             return None
         for pid in self.nodes[name].children():
@@ -243,25 +245,25 @@ class Fleet(Cluster):
         return None
 
     async def leader_now(self) -> str:
-        """Who leads, as most nodes say; somebody if nobody knows."""
+        """Return the leader that most nodes report, or a random node if none reports one."""
         answers = await asyncio.gather(*(self.call(name, "GET", "/v1/cluster") for name in self.nodes))
         told = [self.shard_of(answer).get("leader") for answer in answers]
         known = [name for name in told if name in self.nodes]
         return max(set(known), key=known.count) if known else self.rng.choice(list(self.nodes))
 
     async def recovered(self) -> None:
-        """Wait until every node is ready, takes a write, reaches all others and has caught up."""
+        """Wait until every node is ready, accepts a write, reaches all others and has caught up."""
         began_s = time.monotonic()
         leader = self.shard_of(await self.call(await self.leader_now(), "GET", "/v1/cluster"))
         target = leader["commit_index"] if leader else 0
 
         async def trouble(name: str) -> str:
-            """What is still wrong with a node."""
+            """Return why the node has not recovered yet, or "" if it has."""
             status, answer = await self.call(name, "PUT", "/v1/queues/probe", {})
             if status in (200, 201):
                 status, answer = await self.call(name, "GET", "/readyz?verbose=1")
             if status != 200:
-                return f"says {status} {answer}"
+                return f"responds with {status} {answer}"
             status, answer = await self.call(name, "GET", "/v1/cluster")
             unreached = [node["name"] for node in answer["nodes"] if not node["reachable"]] if status == 200 else ["it"]
             if unreached:
@@ -279,7 +281,7 @@ class Fleet(Cluster):
         self.trouble += filter(None, await asyncio.gather(*map(serves, self.nodes)))
 
     async def compacted(self) -> None:
-        """Wait until so much was written that what a wiped node needs is not in the log any more."""
+        """Wait until the log has been compacted, so that a wiped node needs a snapshot."""
 
         async def is_long() -> bool:
             shard = self.shard_of(await self.call(await self.leader_now(), "GET", "/v1/cluster"))
@@ -289,16 +291,16 @@ class Fleet(Cluster):
 
     @staticmethod
     def shard_of(answer: tuple[int, Any]) -> dict[str, Any]:
-        """The shard in a node's answer about the cluster; {} if there was none."""
+        """Return the shard from a response to `GET /v1/cluster`, or {} if the request failed."""
         status, document = answer
         found: dict[str, Any] = document["shards"][0] if status == 200 else {}
         return found
 
     async def scrubbed(self) -> None:
-        """Wait until the scrub has read everything again and found nothing damaged."""
+        """Wait until a complete scrub pass has found no damage."""
 
         async def scrubs() -> dict[str, Any] | None:
-            """What each node says of its own; None if one does not answer or is damaged."""
+            """Return each node's own scrub status, or None if a node does not respond or is damaged."""
             found = {}
             for name in self.nodes:
                 status, document = await self.call(name, "GET", "/v1/cluster")
@@ -318,7 +320,7 @@ class Fleet(Cluster):
             last_ms = max(scrub["began_ms"] for scrub in before.values())
 
             def is_repaired(now: dict[str, Any]) -> bool:
-                """Between two looks a node may have found damage and got everything anew: its pass is gone with it."""
+                """Return whether a node was repaired between two polls, which also discards its current pass."""
                 return any(scrub["repairs"] != before[name]["repairs"] for name, scrub in now.items())
 
             async def has_ended() -> bool:
@@ -341,14 +343,14 @@ class Fleet(Cluster):
         return self.directory / f"{name}.clock"
 
     def set_clock(self, name: str, offset_s: int) -> None:
-        """Set a node's wall clock wrong by so much, while it runs. Its monotonic clock goes on."""
+        """Offset a running node's wall clock by `offset_s`. Its monotonic clock is not affected."""
         path = self._clock_file(name)
         path.with_suffix(".new").write_text(str(offset_s))
         path.with_suffix(".new").replace(path)
 
 
-def never_said(log: str) -> list[str]:
-    """What a log must not hold, each once. A line may be cut off where its process was killed."""
+def forbidden_events(log: str) -> list[str]:
+    """Return the distinct forbidden events in a log. A line may be truncated if its process was killed."""
     found: dict[str, None] = {}
     for line in log.splitlines():
         try:
@@ -357,6 +359,6 @@ def never_said(log: str) -> list[str]:
             if line.startswith(("Traceback", "Fatal Python error")):
                 found[line] = None
             continue
-        if isinstance(told, dict) and told.get("event") in NEVER_SAID:
+        if isinstance(told, dict) and told.get("event") in FORBIDDEN_EVENTS:
             found[f"{told['event']}: {told.get('error') or told.get('cause') or told.get('exception')}"] = None
     return list(found)

@@ -1,10 +1,10 @@
-"""What producers and consumers saw, and what must be true of it whatever happened to the nodes.
+"""The history that producers and consumers observed, and the invariants that it must satisfy under any fault.
 
-Pure: times are seconds of one monotonic clock, and nothing is asked. A request is *known* when an answer told its
-outcome, and *unknown* when none did: it may have taken effect or not, once or never. A retried request counts as one,
-from its first asking to the answer that told its outcome.
+This module does no I/O. Times are seconds on one monotonic clock. A request is *known* if a response reported its
+outcome. Otherwise it is *unknown*, and took effect once or not at all. A retried request counts as one, from its first
+attempt to the response that reported its outcome.
 
-`check` gives what it found: violations, each in a sentence, and every second delivery with its cause.
+`check` returns the violations, each as a sentence, and counts the redeliveries by cause.
 """
 
 from __future__ import annotations
@@ -20,16 +20,17 @@ from trimaran.cluster.raft.clock import SLEW
 from trimaran.storage.limits import ID_END
 
 SHOWN_MAX = 5
-"""Examples that a violation names."""
+"""The maximum number of examples in a violation."""
 
 ACKED, NACKED, STALE, UNKNOWN, DIED, HELD = "acked", "nacked", "stale", "unknown", "died", "held"
-"""How a delivery ended for its consumer. UNKNOWN: the ack or nack was never answered; DIED: the consumer never tried;
-HELD: it still held the message when the history was written down. STALE: whatever it asked for came too late."""
+"""How a delivery ended for its consumer. UNKNOWN: the ack or nack got no response. DIED: the consumer never settled it.
+HELD: the consumer still held it when the history was recorded. STALE: the consumer's request came too late.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class Sending:
-    """A batch that was sent. `message_ids` are what the answer said; None: its outcome is unknown."""
+    """A send of one batch. `message_ids` come from the response, and are None if the outcome is unknown."""
 
     queue: str
     bodies: list[str]
@@ -37,15 +38,15 @@ class Sending:
     answered_s: float = inf
     message_ids: list[int] | None = None
     group: str = ""
-    """The group of a fifo queue to which all of it belongs."""
+    """The FIFO group of all messages in the batch."""
     kinds: list[str] = field(default_factory=list)
-    """By body, the attribute at which filters look; none where nobody filters."""
+    """The attribute that filters match, for each body. Empty if the queue is not filtered."""
     delay_s: float = 0.0
 
 
 @dataclass(slots=True, eq=False)
 class Delivery:
-    """A message in the hands of a consumer, and what became of it."""
+    """One delivery of a message to a consumer, and how it ended."""
 
     queue: str
     message_id: int
@@ -56,48 +57,51 @@ class Delivery:
     received_s: float
     lease_s: float
     end: str = HELD
-    wish: str = ""
-    """What the consumer asked for, "ack" or "nack": matters when the end is unknown."""
+    action: str = ""
+    """The consumer's request, "ack" or "nack". It matters when the outcome is unknown."""
     end_asked_s: float = inf
     end_known_s: float = inf
     delay_s: float = 0.0
     group: str = ""
     kind: str = ""
     extended_s: float = -inf
-    """When it was asked that the lease last as long again from then on, if that is known to be done."""
+    """When the consumer requested an extension by another `lease_s`, if the extension was confirmed."""
 
     @property
     def lease_ends_s(self) -> float:
-        """The lease lasts at least until then if nobody ends it: it began after it was asked for."""
+        """The earliest time at which the lease can expire, given that it began after it was requested."""
         return max(self.asked_s, self.extended_s) + self.lease_s * (1 - SLEW)
 
     @property
     def held_until_s(self) -> float:
-        """Until when nobody else may hold the message. What was nacked may come back as soon as that was asked."""
-        if self.wish == "nack" and self.end in (NACKED, UNKNOWN):
+        """Until when no other consumer may hold the message. A nack may release it as soon as it is requested."""
+        if self.action == "nack" and self.end in (NACKED, UNKNOWN):
             return min(self.lease_ends_s, self.end_asked_s)
         return self.lease_ends_s
 
     @property
     def gone_s(self) -> float:
-        """From when on the message may be gone: as soon as its ack was asked, unless that is known to have failed."""
-        return self.end_asked_s if self.wish == "ack" and self.end in (ACKED, UNKNOWN) else inf
+        """The earliest time at which the message may be gone: when its ack was requested, unless the ack failed."""
+        return self.end_asked_s if self.action == "ack" and self.end in (ACKED, UNKNOWN) else inf
 
     @property
     def returns_s(self) -> float:
-        """Before this moment the message cannot be ready again."""
+        """The earliest time at which the message can be ready again."""
         nack_ends_s = self.end_asked_s + self.delay_s * (1 - SLEW)
         if self.end == NACKED:
             return nack_ends_s
-        if self.end == UNKNOWN and self.wish == "nack":
+        if self.end == UNKNOWN and self.action == "nack":
             return min(self.lease_ends_s, nack_ends_s)
         return self.lease_ends_s
 
 
 @dataclass(slots=True, eq=False)
 class Receiving:
-    """A receive. One that was not answered at once may have leased messages that nobody saw: a later answer under the
-    same key gives only those that are still held."""
+    """A receive request.
+
+    If an attempt got no response, it may have leased messages that no consumer saw: a retry with the same idempotency
+    key returns only those that are still leased.
+    """
 
     queue: str
     messages_max: int
@@ -105,25 +109,27 @@ class Receiving:
     answered_s: float = inf
     deliveries: list[Delivery] = field(default_factory=list)
     is_unsure: bool = False
-    """Whether some try was not answered, or answered with "unknown"."""
+    """Whether any attempt got no response, or an "unknown" outcome."""
     wanted: frozenset[str] | None = None
-    """The kinds that its filter wants; None: it has no filter."""
+    """The kinds that the filter matches, or None without a filter."""
     is_indexing: bool = False
-    """Whether it was told that what was there is still to be put to its filter."""
+    """Whether the response reported that existing messages were still being indexed for the filter."""
 
     def wants(self, kind: str) -> bool:
-        """Whether a message of this kind may come."""
+        """Return whether a message of this kind matches the receive's filter."""
         return self.wanted is None or kind in self.wanted
 
     @property
-    def says_nothing_is_there(self) -> bool:
-        """Whether it was told that nothing was there for it. If a try was not answered, that try may have taken it."""
+    def proves_empty(self) -> bool:
+        """Whether the response proves that no message was available. An attempt without a response may have taken
+        one.
+        """
         return self.answered_s < inf and not (self.deliveries or self.is_unsure or self.is_indexing)
 
 
 @dataclass(frozen=True, slots=True)
 class Count:
-    """Messages that a queue counted while nobody was doing anything, and what the history allows."""
+    """A queue's message count while no request was in flight, and the range that the history allows."""
 
     queue: str
     counted: int
@@ -133,7 +139,7 @@ class Count:
 
 @dataclass(slots=True)
 class Findings:
-    """What a history holds. It is good when there are no violations."""
+    """The result of checking a history. The history is valid if there are no violations."""
 
     violations: list[str]
     operations: int
@@ -146,15 +152,15 @@ class Findings:
 
 @dataclass
 class History:
-    """Everything that was asked, in the order in which it was asked."""
+    """All requests, in the order in which they were made."""
 
     sendings: list[Sending] = field(default_factory=list)
     receivings: list[Receiving] = field(default_factory=list)
     counts: list[Count] = field(default_factory=list)
     answers: Counter[str] = field(default_factory=Counter)
-    """Every answer by kind, retries counted: "send 201", "ack 503 unknown"."""
+    """The number of responses of each kind, including retries: "send 201", "ack 503 unknown"."""
     surprises: list[str] = field(default_factory=list)
-    """Answers that no rule allows."""
+    """Responses that the API must never return."""
 
     @property
     def deliveries(self) -> list[Delivery]:
@@ -163,13 +169,13 @@ class History:
 
     @property
     def failures(self) -> Counter[str]:
-        """Answers other than 2xx."""
+        """The counts of responses other than 2xx."""
         return Counter({kind: count for kind, count in self.answers.items() if kind.split()[1][0] != "2"})
 
     def expected(self, queue: str) -> tuple[int, int]:
-        """Least and most messages the queue can hold now that no request is under way.
+        """Return the minimum and maximum number of messages in the queue, given that no request is in flight.
 
-        So what was ever kept or seen is still there if nobody asked for its ack, also if it was delivered before.
+        A message that was confirmed or delivered must still be there unless its ack was requested.
         """
         sent = [sending for sending in self.sendings if sending.queue == queue]
         attempted = sum(len(sending.bodies) for sending in sent)
@@ -182,17 +188,17 @@ class History:
             there.add(delivery.message_id)
             if delivery.end == ACKED:
                 acked.add(delivery.message_id)
-            elif delivery.end == UNKNOWN and delivery.wish == "ack":
+            elif delivery.end == UNKNOWN and delivery.action == "ack":
                 perhaps.add(delivery.message_id)
         return len(there - acked - perhaps), attempted - len(acked)
 
     def count(self, queue: str, counted: int) -> None:
-        """The queue says that it holds so many messages, and no request is under way."""
+        """Record the queue's reported message count at a time when no request is in flight."""
         self.counts.append(Count(queue, counted, *self.expected(queue)))
 
 
 def check(history: History, *, drained: bool) -> Findings:
-    """Look for everything that must not be. `drained`: every queue was emptied, so that what is missing is lost."""
+    """Check all invariants. `drained` means that every queue was emptied, so a message never delivered was lost."""
     violations = [f"answer: {times} times {told}" for told, times in sorted(Counter(history.surprises).items())]
     for count in history.counts:
         if not count.lowest <= count.counted <= count.highest:
@@ -223,10 +229,10 @@ def _check_queue(sendings: list[Sending], receivings: list[Receiving], found: Fi
     found.messages += len(attempted)
     lost = kept - seen if drained else set()
     found.lost += len(lost)
-    _tell(found, "lost", "was kept and never delivered", lost)
+    _report(found, "lost", "was kept and never delivered", lost)
     unexpected = seen - attempted
     found.unexpected += len(unexpected)
-    _tell(found, "unexpected", "was delivered and never sent", unexpected)
+    _report(found, "unexpected", "was delivered and never sent", unexpected)
 
     _check_identities(sendings, messages, found)
     kinds = {body: kind for sending in sendings for body, kind in zip(sending.bodies, sending.kinds, strict=False)}
@@ -247,7 +253,7 @@ def _check_queue(sendings: list[Sending], receivings: list[Receiving], found: Fi
         _check_empty_receives(sendings, kinds, messages, receivings, found)
 
 
-def _tell(found: Findings, name: str, what: str, subjects: Iterable[object]) -> None:
+def _report(found: Findings, name: str, what: str, subjects: Iterable[object]) -> None:
     examples = sorted(map(str, subjects))
     if examples:
         shown = ", ".join(examples[:SHOWN_MAX])
@@ -255,7 +261,7 @@ def _tell(found: Findings, name: str, what: str, subjects: Iterable[object]) -> 
 
 
 def _check_identities(sendings: list[Sending], messages: dict[int, list[Delivery]], found: Findings) -> None:
-    """A message has one id and one body, and a send takes effect once however often it was retried."""
+    """Check that each message has one ID and one body, and that a retried send took effect only once."""
     ids: dict[str, set[int]] = defaultdict(set)
     for sending in sendings:
         for body, message_id in zip(sending.bodies, sending.message_ids or (), strict=False):
@@ -263,18 +269,18 @@ def _check_identities(sendings: list[Sending], messages: dict[int, list[Delivery
     for message_id, deliveries in messages.items():
         for delivery in deliveries:
             ids[delivery.body].add(message_id)
-    _tell(found, "twice", "stands under several ids", (body for body, numbers in ids.items() if len(numbers) > 1))
+    _report(found, "twice", "stands under several ids", (body for body, numbers in ids.items() if len(numbers) > 1))
     bodies: dict[int, set[str]] = defaultdict(set)
     for body, numbers in ids.items():
         for number in numbers:
             bodies[number].add(body)
-    _tell(found, "mixed", "shares its id with another", (number for number, told in bodies.items() if len(told) > 1))
+    _report(found, "mixed", "shares its id with another", (number for number, told in bodies.items() if len(told) > 1))
 
 
 def _check_message(deliveries: list[Delivery], found: Findings) -> int:
-    """The deliveries of one message, by attempt: each after the first needs a cause, and none may overlap.
+    """Check the deliveries of one message, in attempt order: each redelivery needs a cause, and none may overlap.
 
-    Returns how many attempts no consumer saw.
+    Return the number of attempts that no consumer saw.
     """
     unseen = deliveries[0].attempt - 1
     for earlier, later in pairwise(deliveries):
@@ -292,7 +298,7 @@ def _check_message(deliveries: list[Delivery], found: Findings) -> int:
             found.duplicates[_cause(earlier)] += 1
     for delivery in deliveries:
         if delivery.end == STALE and delivery.end_known_s < delivery.lease_ends_s:
-            found.violations.append(f"a lease ended early: {_told(delivery)}")
+            found.violations.append(f"a lease ended early: {_describe(delivery)}")
     return unseen
 
 
@@ -301,7 +307,7 @@ def _cause(earlier: Delivery) -> str:
         case "nacked":
             return "nacked"
         case "unknown":
-            return f"{earlier.wish} unanswered"
+            return f"{earlier.action} unanswered"
         case "died":
             return "consumer died"
         case _:
@@ -309,7 +315,7 @@ def _cause(earlier: Delivery) -> str:
 
 
 def _explain_unseen(receivings: list[Receiving], unseen: int, found: Findings) -> None:
-    """Deliveries that no consumer saw are explained by receives whose answers were lost."""
+    """Check that receives with lost responses account for all deliveries that no consumer saw."""
     explained = sum(each.messages_max - len(each.deliveries) for each in receivings if each.is_unsure)
     found.duplicates["receive unanswered"] += min(unseen, explained)
     if unseen > explained:
@@ -324,9 +330,9 @@ def _check_unseen(
     receivings: list[Receiving],
     found: Findings,
 ) -> int:
-    """A delivery that nobody saw is that of a receive of its own, which wanted the message, and its lease lasted.
+    """Check that each unseen delivery has a separate lost receive that matches it, and lasted a full lease.
 
-    Returns how many are not.
+    Return the number of unseen deliveries without such a receive.
     """
     unexplained = 0
     asked_s = {body: sending.asked_s for sending in sendings for body in sending.bodies}
@@ -341,10 +347,12 @@ def _check_unseen(
             unseen, leased_s = delivery.attempt - attempt - 1, delivery.lease_s * (1 - SLEW)
             asked = bisect_right(unsure_s[kinds.get(body, "")], delivery.received_s - leased_s)
             if unseen > 0 and delivery.received_s < ready_s + unseen * leased_s:
-                found.violations.append(f"a lease that nobody saw ended early: {_told(delivery)}")
+                found.violations.append(f"a lease that nobody saw ended early: {_describe(delivery)}")
             elif unseen > asked:
                 unexplained += unseen - asked
-                found.violations.append(f"unexplained: {_told(delivery)}, {unseen} of them by {asked} lost receives")
+                found.violations.append(
+                    f"unexplained: {_describe(delivery)}, {unseen} of them by {asked} lost receives"
+                )
             attempt, ready_s = delivery.attempt, delivery.returns_s
     found.unexplained += unexplained
     return unexplained
@@ -352,19 +360,19 @@ def _check_unseen(
 
 def _violate(found: Findings, name: str, earlier: Delivery, later: Delivery) -> None:
     found.unexplained += 1
-    found.violations.append(f"{name}: {_told(earlier)}, then {_told(later)}")
+    found.violations.append(f"{name}: {_describe(earlier)}, then {_describe(later)}")
 
 
-def _told(delivery: Delivery) -> str:
+def _describe(delivery: Delivery) -> str:
     text = (
         f"{delivery.queue}/{delivery.message_id} attempt {delivery.attempt}, asked {delivery.asked_s:.3f}, "
         f"received {delivery.received_s:.3f}, leased for {delivery.lease_s:g} s, {delivery.end}"
     )
-    return text if delivery.end_asked_s == inf else f"{text} ({delivery.wish} asked {delivery.end_asked_s:.3f})"
+    return text if delivery.end_asked_s == inf else f"{text} ({delivery.action} asked {delivery.end_asked_s:.3f})"
 
 
 def _check_order_of_sends(sendings: list[Sending], found: Findings) -> None:
-    """What was sent after another send was answered stands behind it; a batch stands together, in its order."""
+    """Check that a send begun after another was confirmed gets higher IDs, and that a batch gets consecutive IDs."""
     known = [sending for sending in sendings if sending.message_ids is not None]
     for sending in known:
         first = sending.message_ids[0]  # type: ignore[index]
@@ -375,22 +383,24 @@ def _check_order_of_sends(sendings: list[Sending], found: Findings) -> None:
 
 
 def _check_filters(kinds: dict[str, str], receivings: list[Receiving], found: Findings) -> None:
-    """What comes through a filter was sent as what it wants, and everything is still of the kind it was sent as."""
+    """Check that each delivered message matches the receive's filter, and still has the kind that it was sent with."""
     for receiving in receivings:
         for delivery in receiving.deliveries:
             kind = kinds.get(delivery.body, "")
             if delivery.kind != kind:
-                found.violations.append(f"filter: {_told(delivery)} was sent as {kind!r} and came as {delivery.kind!r}")
+                found.violations.append(
+                    f"filter: {_describe(delivery)} was sent as {kind!r} and came as {delivery.kind!r}"
+                )
             if not receiving.wants(kind):
                 wanted = ", ".join(sorted(receiving.wanted or ()))
-                found.violations.append(f"filter: {_told(delivery)} is {kind!r}, but wanted was only {wanted}")
+                found.violations.append(f"filter: {_describe(delivery)} is {kind!r}, but wanted was only {wanted}")
 
 
 def _check_order_of_receives(kinds: dict[str, str], receivings: list[Receiving], found: Findings) -> None:
-    """What was never delivered before comes in the order of ids, in an answer and from one answer to the next.
+    """Check that first deliveries are in ID order, within a response and across responses.
 
-    What comes back again and again lets others go first, so it may stand anywhere.
-    So after an answer nothing comes that stands before any of it and was wanted then, with whatever filter it is asked.
+    Redeliveries may come at any position, because repeatedly redelivered messages yield to others. Once a response has
+    returned a message, no later receive may get a first delivery with a lower ID that also matched that filter.
     """
     for receiving in receivings:
         ids = [delivery.message_id for delivery in receiving.deliveries if delivery.attempt == 1]
@@ -414,9 +424,9 @@ def _check_empty_receives(
     receivings: list[Receiving],
     found: Findings,
 ) -> None:
-    """Who is told that nothing is there was asking when nothing was that it wants.
+    """Check that a receive was empty only if no matching message was available.
 
-    What came for the first time afterwards, and was kept before it asked, was there all the while.
+    A message that was confirmed before the receive began, and first delivered after it ended, was available throughout.
     """
     kept_s = {number: each.answered_s for each in sendings for number in each.message_ids or ()}
     waits: dict[str, list[tuple[float, float, int]]] = defaultdict(list)
@@ -424,7 +434,7 @@ def _check_empty_receives(
         first = min(deliveries, key=lambda delivery: delivery.attempt)
         if first.attempt == 1 and number in kept_s:
             waits[kinds.get(first.body, "")].append((kept_s[number], first.asked_s, number))
-    empty = [receiving for receiving in receivings if receiving.says_nothing_is_there]
+    empty = [receiving for receiving in receivings if receiving.proves_empty]
     for kind, there in sorted(waits.items()):
         there.sort()
         begins = [begin_s for begin_s, _, _ in there]
@@ -444,7 +454,7 @@ def _longer(one: tuple[float, float, int], other: tuple[float, float, int]) -> t
 
 
 def _check_order(spans: list[tuple[float, float, int, int]], what: str, found: Findings) -> None:
-    """Each span (begun, ended, lowest id, highest id) begun after another had ended lies wholly above it."""
+    """Check that a span (begin, end, lowest ID, highest ID) that began after another ended has only higher IDs."""
     ended = sorted(spans, key=lambda span: span[1])
     position, highest, holder = 0, -1, None
     for span in sorted(spans):
@@ -461,19 +471,19 @@ def _check_order(spans: list[tuple[float, float, int, int]], what: str, found: F
 
 
 def _check_delays(sendings: list[Sending], messages: dict[int, list[Delivery]], found: Findings) -> None:
-    """Nothing comes before the delay with which it was sent is over."""
+    """Check that no message is delivered before its send delay has passed."""
     due_s = {body: each.asked_s + each.delay_s * (1 - SLEW) for each in sendings for body in each.bodies}
     for deliveries in messages.values():
         first = deliveries[0]
         if first.received_s < due_s.get(first.body, -inf):
-            found.violations.append(f"came before its delay was over: {_told(first)}")
+            found.violations.append(f"came before its delay was over: {_describe(first)}")
 
 
 def _check_groups(sendings: list[Sending], receivings: list[Receiving], found: Findings) -> None:
-    """In a fifo queue, a group's messages come in strict order.
+    """Check that the messages of each group in a FIFO queue are delivered in strict order.
 
-    So one batch of them is in flight at a time: of two, the later one's messages would have come before the earlier
-    one's were gone.
+    This implies that only one batch of a group is in flight at a time: a second batch would have been delivered before
+    the messages of the first were gone.
     """
     groups: dict[str, set[int]] = defaultdict(set)
     batches: dict[str, list[list[Delivery]]] = defaultdict(list)
@@ -485,7 +495,9 @@ def _check_groups(sendings: list[Sending], receivings: list[Receiving], found: F
         taken: dict[str, list[Delivery]] = defaultdict(list)
         for delivery in receiving.deliveries:
             if delivery.group != sent.get(delivery.body, delivery.group):
-                found.violations.append(f"group: {_told(delivery)} is of {sent[delivery.body]}, not {delivery.group}")
+                found.violations.append(
+                    f"group: {_describe(delivery)} is of {sent[delivery.body]}, not {delivery.group}"
+                )
             groups[delivery.group].add(delivery.message_id)
             taken[delivery.group].append(delivery)
             gone_s[delivery.message_id] = min(gone_s[delivery.message_id], delivery.gone_s)
@@ -498,7 +510,7 @@ def _check_groups(sendings: list[Sending], receivings: list[Receiving], found: F
 def _check_group_order(
     name: str, ids: list[int], gone_s: dict[int, float], batches: list[list[Delivery]], found: Findings
 ) -> None:
-    """Whatever stands before a message of its group is gone when it comes, or comes with it and before it."""
+    """Check that when a message is delivered, each earlier one of its group is gone or precedes it in the batch."""
     for batch in batches:
         numbers = [delivery.message_id for delivery in batch]
         if numbers != sorted(numbers):
@@ -509,4 +521,4 @@ def _check_group_order(
             if gone_s[number] > batch[0].received_s and number not in numbers
         ]
         if passed:
-            found.violations.append(f"group order: {_told(batch[-1])} came before {passed[:SHOWN_MAX]} of {name}")
+            found.violations.append(f"group order: {_describe(batch[-1])} came before {passed[:SHOWN_MAX]} of {name}")

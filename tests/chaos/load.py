@@ -1,4 +1,4 @@
-"""Producers and consumers who retry as a careful client would, and write down what they saw."""
+"""Producers and consumers that retry as a careful client would, and record a history of what they observe."""
 
 from __future__ import annotations
 
@@ -14,65 +14,65 @@ from tests.chaos.history import DIED, STALE, UNKNOWN, Delivery, History, Receivi
 from tests.processes.nodes import POLL_S, Cluster, eventually
 
 RETRY_POLLS_MAX = 10
-"""A request is sent again after one `POLL_S`, then two, and so on up to so many."""
+"""The retry delay grows by one `POLL_S` per attempt, up to this many."""
 KINDS = ("order", "order.paid", "refund", "note")
-"""What messages of filtered queues are, at random."""
+"""The values of the `kind` attribute in filtered queues, chosen at random."""
 FILTERS = (
     ({"kind": ["refund"]}, frozenset({"refund"})),
     ({"kind": [{"prefix": "order"}]}, frozenset({"order", "order.paid"})),
     ({"kind": [{"anything-but": {"prefix": "order"}}]}, frozenset({"refund", "note"})),
 )
-"""Filters of consumers, and the kinds that each wants: all together every kind."""
+"""The consumers' filters, with the kinds that each matches. Together they match every kind."""
 ERA_S, ERAS_MAX = 20.0, 12
-"""The first filter is a new one so often, so that what is there is put to it. A queue has 16 filters at most."""
+"""The first filter changes every `ERA_S`, so that the backlog is indexed again. A queue allows at most 16 filters."""
 DRAIN_S = 90.0
-"""How long a drain may take: the longest lease, and what a slow machine needs."""
+"""The timeout for draining: the longest lease, plus a margin for slow machines."""
 DELAYS_MS = (0, 500, 3000)
-"""Delays with which messages of delayed queues are sent."""
+"""The send delays used for delayed queues."""
 
 
 @dataclass(frozen=True, slots=True)
-class Habits:
-    """How the load behaves. Chances are per batch. Without a pause, everybody asks again at once."""
+class LoadProfile:
+    """The behaviour of the load. Probabilities are per batch. Without a pause, the next request follows immediately."""
 
     producers: int = 4
     consumers: int = 4
     queues: tuple[str, ...] = ("q",)
     fifo_queues: tuple[str, ...] = ()
-    """Those of them that are fifo."""
+    """The queues that are FIFO."""
     groups: tuple[str, ...] = ("a", "b", "c")
-    """The groups of fifo queues; a batch belongs to one of them."""
+    """The groups used in FIFO queues. Each batch belongs to one group."""
     filtered_queues: tuple[str, ...] = ()
-    """Those whose messages are of several kinds, and whose consumers mostly want some of them only."""
+    """The queues whose messages have several kinds, and whose consumers usually use a filter."""
     unfiltered_share: float = 0.25
-    """How often a consumer of those wants everything. While queues are drained, none does: what filters miss stays."""
+    """The share of unfiltered receives on those queues. Draining always filters, so that filter bugs are not masked."""
     delayed_queues: tuple[str, ...] = ()
-    """Those to which most batches are sent with a delay."""
+    """The queues to which most batches are sent with a delay."""
     batch_max: int = 5
     body_bytes_max: int = 0
-    """Bodies are filled up to a random size of at most that."""
+    """Bodies are padded to a random size up to this limit."""
     receive_max: int = 20
     wait_ms: int = 200
     lease_ms: int = 30_000
     pause_s: float = 0.0
     """Mean pause of a producer after a batch."""
     nack_chance: float = 0.0
-    """A consumer gives its messages back, at once or with a delay."""
-    death_chance: float = 0.0
-    """A consumer forgets its messages."""
-    dawdle_chance: float = 0.0
-    """A consumer acks when its lease is about to end, or over."""
+    """The probability that a consumer nacks its messages, with or without a delay."""
+    abandon_chance: float = 0.0
+    """The probability that a consumer abandons its messages."""
+    late_ack_chance: float = 0.0
+    """The probability that a consumer acks shortly before or after its lease expires."""
     extend_chance: float = 0.0
-    """A consumer extends its leases when half of their time is over, and acks when they would have been over."""
+    """The probability that a consumer extends its leases halfway through, and acks after the original expiry."""
     work_s: float = 0.0
     """Mean time that a consumer takes before it acks."""
-    patience_s: float = 60.0
+    retry_timeout_s: float = 60.0
     """How long a request is retried before its outcome stays unknown."""
 
 
 @dataclass(slots=True)
-class _Asked:
-    """A request: when it was asked first and answered last, and the answer that told its outcome, if any did."""
+class _Request:
+    """A request: the times of its first attempt and last response, and the response with its outcome, if any."""
 
     asked_s: float
     answered_s: float = 0.0
@@ -81,13 +81,15 @@ class _Asked:
 
 
 class Load:
-    """Producers and consumers on the given nodes. A request is repeated on any of them, under the same key.
+    """Producers and consumers on the given nodes. A request is retried on any node, with the same idempotency key.
 
-    `names` may change meanwhile.
+    `names` may change while the load runs.
     """
 
-    def __init__(self, cluster: Cluster, names: list[str], habits: Habits = Habits(), seed: str = "") -> None:
-        self.cluster, self.names, self.habits, self.seed = cluster, names, habits, seed
+    def __init__(
+        self, cluster: Cluster, names: list[str], profile: LoadProfile = LoadProfile(), seed: str = ""
+    ) -> None:
+        self.cluster, self.names, self.profile, self.seed = cluster, names, profile, seed
         self.history = History()
         self.producing, self.consuming = True, True
         self.producers: list[asyncio.Task[None]] = []
@@ -96,15 +98,15 @@ class Load:
         self._began_s = time.monotonic()
 
     def start(self) -> None:
-        self.producers = [asyncio.create_task(self._produce(f"p{n}")) for n in range(self.habits.producers)]
-        self.consumers = [asyncio.create_task(self._consume(f"c{n}")) for n in range(self.habits.consumers)]
+        self.producers = [asyncio.create_task(self._produce(f"p{n}")) for n in range(self.profile.producers)]
+        self.consumers = [asyncio.create_task(self._consume(f"c{n}")) for n in range(self.profile.consumers)]
 
     async def quiet(self) -> None:
-        """Stop everybody, and see what the queues count now that no request is under way."""
+        """Stop all producers and consumers, and record the queues' counts while no request is in flight."""
         self.producing = self.consuming = False
         self._stopped.set()
         await asyncio.gather(*self.producers, *self.consumers)
-        for queue in self.habits.queues:
+        for queue in self.profile.queues:
             self.history.count(queue, await self._counted(queue))
 
     async def drain(self) -> None:
@@ -114,21 +116,21 @@ class Load:
         await asyncio.gather(*self.producers)
         if not self.consuming:
             self.consuming = True
-            self.consumers = [asyncio.create_task(self._consume(f"d{n}")) for n in range(self.habits.consumers)]
+            self.consumers = [asyncio.create_task(self._consume(f"d{n}")) for n in range(self.profile.consumers)]
 
         async def empty() -> bool:
             ended = [task for task in self.consumers if task.done()]
-            await asyncio.gather(*ended)  # raises what went wrong in one of them
-            return not sum([await self._counted(queue) for queue in self.habits.queues])
+            await asyncio.gather(*ended)  # re-raises a consumer's exception
+            return not sum([await self._counted(queue) for queue in self.profile.queues])
 
         await eventually(empty, "the queues are empty", DRAIN_S)
         self.consuming = False
         await asyncio.gather(*self.consumers)
-        for queue in self.habits.queues:
+        for queue in self.profile.queues:
             self.history.count(queue, await self._counted(queue))
 
     async def finish(self) -> None:
-        """Drain, and check what happened."""
+        """Drain the queues and check the history."""
         await self.drain()
         found = check(self.history, drained=True)
         assert not found.violations, "\n".join(found.violations)
@@ -144,11 +146,11 @@ class Load:
         found: dict[str, int] = await eventually(counts, f"some node counts {queue}")
         return sum(found.values())
 
-    async def _ask(self, what: str, rng: random.Random, path: str, document: Any) -> _Asked:
-        """Ask until there is an answer, on any node and under one key."""
-        asked = _Asked(time.monotonic())
+    async def _request(self, what: str, rng: random.Random, path: str, document: Any) -> _Request:
+        """Retry a request on random nodes with one idempotency key, until its outcome is known or it times out."""
+        asked = _Request(time.monotonic())
         key, tries = str(uuid.UUID(int=rng.getrandbits(128), version=4)), 0
-        while asked.answer is None and time.monotonic() < asked.asked_s + self.habits.patience_s:
+        while asked.answer is None and time.monotonic() < asked.asked_s + self.profile.retry_timeout_s:
             name = rng.choice(self.names)
             status, answer = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
             asked.answered_s = time.monotonic()
@@ -166,22 +168,22 @@ class Load:
                 break
         return asked
 
-    async def _produce(self, who: str) -> None:
-        habits, rng, count = self.habits, random.Random(f"{self.seed}/{who}"), 0
+    async def _produce(self, client: str) -> None:
+        profile, rng, count = self.profile, random.Random(f"{self.seed}/{client}"), 0
         while self.producing:
             bodies = []
-            for _ in range(rng.randint(1, habits.batch_max)):
-                bodies.append(f"{who}-{count}-".ljust(int(habits.body_bytes_max * rng.random() ** 3), "x"))
+            for _ in range(rng.randint(1, profile.batch_max)):
+                bodies.append(f"{client}-{count}-".ljust(int(profile.body_bytes_max * rng.random() ** 3), "x"))
                 count += 1
-            sending = Sending(rng.choice(habits.queues), [body.rstrip("x") for body in bodies], time.monotonic())
+            sending = Sending(rng.choice(profile.queues), [body.rstrip("x") for body in bodies], time.monotonic())
             options: dict[str, Any] = {}
-            if sending.queue in habits.delayed_queues:
+            if sending.queue in profile.delayed_queues:
                 options["delay_ms"] = rng.choice(DELAYS_MS)
                 sending.delay_s = options["delay_ms"] / 1000
-            if sending.queue in habits.fifo_queues:
-                options["group"] = sending.group = rng.choice(habits.groups)
+            if sending.queue in profile.fifo_queues:
+                options["group"] = sending.group = rng.choice(profile.groups)
             kinds: list[dict[str, str]] = [{} for _ in bodies]
-            if sending.queue in habits.filtered_queues:
+            if sending.queue in profile.filtered_queues:
                 sending.kinds = rng.choices(KINDS, k=len(bodies))
                 kinds = [{"kind": kind} for kind in sending.kinds]
             self.history.sendings.append(sending)
@@ -191,28 +193,28 @@ class Load:
             ]
             document = {"messages": messages}
             path = f"/v1/queues/{sending.queue}/messages"
-            asked = await self._ask("send", rng, path, document)
+            asked = await self._request("send", rng, path, document)
             if asked.answer is not None:
                 sending.answered_s = asked.answered_s
                 sending.message_ids = [message["message_id"] for message in asked.answer["messages"]]
-            if habits.pause_s:
-                await self._pause(rng.expovariate(1 / habits.pause_s))
+            if profile.pause_s:
+                await self._pause(rng.expovariate(1 / profile.pause_s))
 
     async def _pause(self, seconds: float) -> None:
-        """Let so much time pass, or less if the load is to stop."""
+        """Sleep for `seconds`, or until the load is stopped."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._stopped.wait()
 
-    async def _consume(self, who: str) -> None:
-        habits, rng = self.habits, random.Random(f"{self.seed}/{who}")
-        wish = {"max": habits.receive_max, "wait_ms": habits.wait_ms, "lease_ms": habits.lease_ms}
+    async def _consume(self, client: str) -> None:
+        profile, rng = self.profile, random.Random(f"{self.seed}/{client}")
+        params = {"max": profile.receive_max, "wait_ms": profile.wait_ms, "lease_ms": profile.lease_ms}
         while self.consuming:
-            receiving = Receiving(rng.choice(habits.queues), habits.receive_max, time.monotonic())
+            receiving = Receiving(rng.choice(profile.queues), profile.receive_max, time.monotonic())
             self.history.receivings.append(receiving)
             filter_, receiving.wanted = self._filter(rng, receiving.queue)
             path = f"/v1/queues/{receiving.queue}/receive"
-            asked = await self._ask("receive", rng, path, wish | ({"filter": filter_} if filter_ else {}))
+            asked = await self._request("receive", rng, path, params | ({"filter": filter_} if filter_ else {}))
             receiving.asked_s, receiving.is_unsure = asked.asked_s, asked.is_unsure
             if asked.answer is None:
                 continue
@@ -223,9 +225,9 @@ class Load:
                 await self._settle(rng, receiving.queue, receiving.deliveries)
 
     def _filter(self, rng: random.Random, queue: str) -> tuple[dict[str, Any] | None, frozenset[str] | None]:
-        """What a consumer asks for, and the kinds that are that. None: everything."""
-        habits = self.habits
-        if queue not in habits.filtered_queues or (self.producing and rng.random() < habits.unfiltered_share):
+        """Choose a filter, and return it with the kinds that it matches. Both are None for an unfiltered receive."""
+        profile = self.profile
+        if queue not in profile.filtered_queues or (self.producing and rng.random() < profile.unfiltered_share):
             return None, None
         filter_, wanted = rng.choice(FILTERS)
         if filter_ is FILTERS[0][0]:
@@ -245,50 +247,50 @@ class Load:
             message["receipt"],
             receiving.asked_s,
             receiving.answered_s,
-            self.habits.lease_ms / 1000,
+            self.profile.lease_ms / 1000,
             group=message.get("group", ""),
             kind=message["attributes"].get("kind", ""),
         )
 
-    async def _settle(self, rng: random.Random, queue: str, mine: list[Delivery]) -> None:
-        habits, dice = self.habits, rng.random()
-        if self.producing and dice < habits.death_chance:
-            for delivery in mine:
+    async def _settle(self, rng: random.Random, queue: str, held: list[Delivery]) -> None:
+        profile, dice = self.profile, rng.random()
+        if self.producing and dice < profile.abandon_chance:
+            for delivery in held:
                 delivery.end = DIED
             return
         what, delay = "ack", {}
-        if self.producing and dice < habits.death_chance + habits.nack_chance:
+        if self.producing and dice < profile.abandon_chance + profile.nack_chance:
             what, delay = "nack", {"delay_ms": rng.choice((0, 0, 500, 2000))}
-        elif self.producing and rng.random() < habits.dawdle_chance:
-            await self._pause(mine[0].lease_s * rng.uniform(0.8, 1.5))
-        elif self.producing and rng.random() < habits.extend_chance:
-            mine = await self._extend(rng, queue, mine)
-        elif habits.work_s:
-            await self._pause(rng.expovariate(1 / habits.work_s))
-        asked, results = await self._tell(rng, queue, what, mine, delay)
-        for delivery, delivery.end in zip(mine, results, strict=True):
-            delivery.wish, delivery.end_asked_s, delivery.end_known_s = what, asked.asked_s, asked.answered_s
+        elif self.producing and rng.random() < profile.late_ack_chance:
+            await self._pause(held[0].lease_s * rng.uniform(0.8, 1.5))
+        elif self.producing and rng.random() < profile.extend_chance:
+            held = await self._extend(rng, queue, held)
+        elif profile.work_s:
+            await self._pause(rng.expovariate(1 / profile.work_s))
+        asked, results = await self._send_receipts(rng, queue, what, held, delay)
+        for delivery, delivery.end in zip(held, results, strict=True):
+            delivery.action, delivery.end_asked_s, delivery.end_known_s = what, asked.asked_s, asked.answered_s
             delivery.delay_s = delay.get("delay_ms", 0) / 1000
 
-    async def _extend(self, rng: random.Random, queue: str, mine: list[Delivery]) -> list[Delivery]:
-        """Extend leases, and go on until after they would have been over. Returns what is still held."""
-        await self._pause(mine[0].lease_s / 2)
-        asked, results = await self._tell(rng, queue, "extend", mine, {"lease_ms": self.habits.lease_ms})
-        for delivery, result in zip(mine, results, strict=True):
+    async def _extend(self, rng: random.Random, queue: str, held: list[Delivery]) -> list[Delivery]:
+        """Extend the leases and wait past their original expiry. Return the deliveries that are still held."""
+        await self._pause(held[0].lease_s / 2)
+        asked, results = await self._send_receipts(rng, queue, "extend", held, {"lease_ms": self.profile.lease_ms})
+        for delivery, result in zip(held, results, strict=True):
             if result == STALE:
                 delivery.end, delivery.end_asked_s, delivery.end_known_s = STALE, asked.asked_s, asked.answered_s
             elif result == "extended":
                 delivery.extended_s = asked.asked_s
-        await self._pause(mine[0].lease_s * rng.uniform(0.6, 0.8))
-        return [delivery for delivery in mine if delivery.end != STALE]
+        await self._pause(held[0].lease_s * rng.uniform(0.6, 0.8))
+        return [delivery for delivery in held if delivery.end != STALE]
 
-    async def _tell(
-        self, rng: random.Random, queue: str, what: str, mine: list[Delivery], wish: dict[str, int]
-    ) -> tuple[_Asked, list[str]]:
-        """Ask for something to be done with what is held. Returns how each of it went."""
-        if not mine:
-            return _Asked(time.monotonic()), []
-        receipts = [delivery.receipt for delivery in mine]
-        asked = await self._ask(what, rng, f"/v1/queues/{queue}/{what}", {"receipts": receipts} | wish)
-        results = [result["status"] for result in asked.answer["results"]] if asked.answer else [UNKNOWN] * len(mine)
+    async def _send_receipts(
+        self, rng: random.Random, queue: str, what: str, held: list[Delivery], params: dict[str, int]
+    ) -> tuple[_Request, list[str]]:
+        """Ack, nack or extend the deliveries, and return the request and the status of each."""
+        if not held:
+            return _Request(time.monotonic()), []
+        receipts = [delivery.receipt for delivery in held]
+        asked = await self._request(what, rng, f"/v1/queues/{queue}/{what}", {"receipts": receipts} | params)
+        results = [result["status"] for result in asked.answer["results"]] if asked.answer else [UNKNOWN] * len(held)
         return asked, results

@@ -1,6 +1,6 @@
-"""A network of the test's own: each node in a network namespace, all joined by a bridge in this one.
+"""A private test network: each node has a network namespace, and a bridge in this namespace connects them.
 
-Must run in a world (`tests.chaos.tools`). Clients live on the bridge: what is cut between nodes does not cut clients.
+This must run in a sandbox (`tests.chaos.tools`). Clients are on the bridge, so partitions do not affect them.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from tests.chaos.tools import run
 HUB = "10.77.0.1"
 HTTP_PORT, RAFT_PORT = 7700, 7800
 Link = tuple[str, str]
-"""From one node to another."""
+"""A directed link from one node to another."""
 
 
 @dataclass
 class Network:
-    """Namespaces, the bridge, and what the bridge does not let through."""
+    """The namespaces, the bridge, and the bridge's drop rules."""
 
     names: list[str] = field(default_factory=list)
     cuts: set[Link] = field(default_factory=set)
     loss_percent: int = 0
 
     def build(self) -> None:
-        """Make the bridge."""
+        """Create the bridge."""
         Path("/run/netns").mkdir(parents=True)
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "bridge0", "type", "bridge")
@@ -34,7 +34,7 @@ class Network:
         run("ip", "link", "set", "bridge0", "up")
 
     def add(self, name: str) -> None:
-        """Make a node's namespace."""
+        """Create a node's namespace and connect it to the bridge."""
         self.names.append(name)
         run("ip", "netns", "add", name)
         run("ip", "link", "add", f"to-{name}", "type", "veth", "peer", "name", "eth0", "netns", name)
@@ -44,24 +44,24 @@ class Network:
         run("ip", "-n", name, "link", "set", "lo", "up")
 
     def address(self, name: str) -> str:
-        """The address of a node: the tenth after its number."""
+        """Return a node's IP address, which ends in its number plus 10."""
         return f"10.77.0.{10 + int(name.removeprefix('n'))}"
 
     def inside(self, name: str) -> tuple[str, ...]:
-        """What a command line begins with to run in a node's namespace."""
+        """Return the command prefix that runs a program in a node's namespace."""
         return ("nsenter", f"--net=/run/netns/{name}")
 
     def apply(self) -> None:
-        """Make the bridge drop what `cuts` and `loss_percent` say, all in one transaction."""
+        """Atomically replace the bridge's drop rules according to `cuts` and `loss_percent`."""
         rules = [f"ip saddr {self.address(a)} ip daddr {self.address(b)} drop" for a, b in sorted(self.cuts)]
         if self.loss_percent:
             rules.append(f"ip protocol tcp numgen random mod 100 < {self.loss_percent} drop")
         run("nft", "-f", "-", given=_table("bridge chaos", "type filter hook forward priority 0", rules))
 
     def detour(self, name: str, ports: dict[str, int]) -> None:
-        """Send new connections of `name` to each peer's raft port to a port of the hub instead; {} ends that.
+        """Redirect the node's new Raft connections to the given ports of the hub, by peer. {} removes the redirection.
 
-        Connections that stand are reset until `let`, so that the nodes dial anew.
+        All its Raft connections are reset until `allow_connections` is called, which forces the node to reconnect.
         """
         rules = [
             f"ip daddr {self.address(peer)} tcp dport {RAFT_PORT} dnat to {HUB}:{port}" for peer, port in ports.items()
@@ -70,8 +70,8 @@ class Network:
         refused = [f"tcp dport {RAFT_PORT} reject with tcp reset"]
         self._load(name, _table("ip refused", "type filter hook output priority 0", refused))
 
-    def let(self, name: str) -> None:
-        """Let it dial again."""
+    def allow_connections(self, name: str) -> None:
+        """Allow the node's Raft connections again after `detour`."""
         self._load(name, "delete table ip refused\n")
 
     def _load(self, name: str, rules: str) -> None:
@@ -79,7 +79,7 @@ class Network:
 
 
 def _table(name: str, hook: str, rules: Iterable[str]) -> str:
-    """nft's words for a table with one chain, which takes the place of the table of that name."""
+    """Return an nft script that replaces the named table with one that has a single chain."""
     lines = "\n".join([hook, *rules])
     return f"table {name}\ndelete table {name}\ntable {name} {{\nchain rules {{\n{lines}\n}}\n}}\n"
 

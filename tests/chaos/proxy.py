@@ -1,7 +1,7 @@
-"""Slow, uneven and narrow links: a TCP proxy that holds back what passes, for a time of each connection's own.
+"""A TCP proxy that simulates latency, jitter and limited bandwidth, with a different delay for each connection.
 
-Bytes of one connection stay in order, as TCP promises; connections overtake one another, so that what a node says on
-two of them arrives in any order.
+Bytes on one connection stay in order, as TCP guarantees. Data that a node sends on two connections can arrive in any
+order.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from math import inf
 
 TIE_S = 1e-6
-"""Two writes are never due at the same moment: the loop does not keep their order."""
+"""The minimum gap between two writes, because the event loop does not order timers that are due at the same time."""
 
 
 @dataclass(slots=True)
 class _Pipe(asyncio.Protocol):
-    """One side of a connection: what it receives, the other side sends later."""
+    """One side of a proxied connection. The other side forwards the received data after a delay."""
 
     delay_s: Callable[[], float]
     bytes_per_s: float
@@ -30,7 +30,7 @@ class _Pipe(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
         if self.other is None or self.other.transport is None:
-            transport.pause_reading()  # until there is where to send it
+            transport.pause_reading()  # until the other side is connected
         else:
             self.other.transport.resume_reading()
 
@@ -52,7 +52,7 @@ class _Pipe(asyncio.Protocol):
 
 
 class SlowLink:
-    """Listens on a port of its own and passes everything on to `host`:`port`, late, and so much a second each way."""
+    """Forwards connections to `host`:`port` with a delay, at up to `bytes_per_s` in each direction."""
 
     def __init__(self, host: str, port: int, rng: random.Random, delay_max_s: float, bytes_per_s: float = inf) -> None:
         self._host, self._port, self._bytes_per_s = host, port, bytes_per_s
@@ -67,7 +67,7 @@ class SlowLink:
         return int(self._server.sockets[0].getsockname()[1])
 
     def close(self) -> None:
-        """Close everything at once."""
+        """Stop listening and abort all connections."""
         self._server.close()
         for task in self._tasks:
             task.cancel()

@@ -1,4 +1,4 @@
-"""One run: a cluster under load, faults one after the other and together, and the judgement of what was seen."""
+"""One chaos run: a cluster under load, a sequence of single and overlapping faults, and a check of the history."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from tests.chaos.fault_releases import SWITCHES, finish_upgrade
 from tests.chaos.faults import FAULTS, spread
 from tests.chaos.fleet import Fleet
 from tests.chaos.history import Findings, History, check
-from tests.chaos.load import Habits, Load
+from tests.chaos.load import Load, LoadProfile
 from tests.processes.nodes import POLL_S, eventually
 from tests.releases.checkout import WORKING_TREE, checkout
 
 VERDICT = "verdict.json"
 HISTORY = "history.json"
-"""What everybody saw, kept of a run that failed."""
+"""The file in which a failed run saves its history."""
 PAIR_CHANCE = 0.3
-"""How often a second fault of another layer goes on at the same time."""
+"""The probability that a second fault in another layer runs at the same time."""
 SWITCH_CHANCE = 0.5
-"""How often the next fault changes a node's release, while an upgrade is not finished."""
+"""The probability that the next fault changes a node's release, while an upgrade is unfinished."""
 MIXED_SHARE = 0.8
 """The share of a run's time after which its upgrade is finished."""
-CALM_S = (0.5, 3.0)
-"""How long nothing goes wrong between two faults."""
-HABITS = Habits(
+PAUSE_S = (0.5, 3.0)
+"""The minimum and maximum pause between two faults."""
+PROFILE = LoadProfile(
     queues=("q", "r", "f", "s", "d"),
     fifo_queues=("f",),
     filtered_queues=("s",),
@@ -45,8 +45,8 @@ HABITS = Habits(
     lease_ms=4000,
     pause_s=0.15,
     nack_chance=0.04,
-    death_chance=0.02,
-    dawdle_chance=0.03,
+    abandon_chance=0.02,
+    late_ack_chance=0.03,
     extend_chance=0.05,
     work_s=0.1,
 )
@@ -54,22 +54,22 @@ HABITS = Habits(
 
 @dataclass(slots=True)
 class Episode:
-    """A fault that went on for a while, on its own or with another. Times in seconds since the run's begin."""
+    """A period with one fault or two overlapping faults. Times are in seconds since the start of the run."""
 
     kinds: list[str]
     told: str
     begun_s: float
     healed_s: float = 0.0
     recovered_s: float = 0.0
-    """From healed until every node served and all damage was repaired."""
+    """The time from healing until every node served requests and all damage was repaired."""
     first_write_s: float | None = None
-    """From begun until a send asked since was answered, if a majority was left."""
+    """The time from the start of the fault until a later send was confirmed, if a majority remained."""
     operations: int = 0
 
 
 @dataclass(slots=True)
 class Verdict:
-    """What a run came to."""
+    """The result of a run."""
 
     seed: str
     nodes: int
@@ -87,15 +87,15 @@ class Verdict:
     """Faults for which there was no time."""
 
 
-def say(text: str) -> None:
-    """Progress, for whoever watches."""
+def print_progress(text: str) -> None:
+    """Print a progress message."""
     sys.stderr.write(text + "\n")
     sys.stderr.flush()
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a run is to be. With `once`, each kind of fault comes once and briefly, as far as `seconds` allow.
+    """The parameters of a run. With `once`, each fault is injected once and briefly, as far as `seconds` allows.
 
     With a `release`, all nodes start on it, and the upgrade to the working tree is finished near the end.
     """
@@ -110,7 +110,7 @@ class Plan:
 
 
 class Run:
-    """A run as planned. Its logs go to `directory`."""
+    """Executes a plan, and writes the logs to `directory`."""
 
     def __init__(self, directory: Path, plan: Plan) -> None:
         self.directory, self.plan = directory, plan
@@ -119,17 +119,17 @@ class Run:
         self.left_out: list[str] = []
 
     async def go(self) -> Verdict:
-        """Run it, and judge."""
+        """Execute the run and return its verdict."""
         violations, began_s, is_drained = list[str](), time.monotonic(), False
         release = checkout(self.plan.release) if self.plan.release else WORKING_TREE
         async with Fleet(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken, release) as fleet:
-            for queue in HABITS.queues:
-                await fleet.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in HABITS.fifo_queues})
-            load = Load(fleet, fleet.serving, HABITS, self.plan.seed)
+            for queue in PROFILE.queues:
+                await fleet.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in PROFILE.fifo_queues})
+            load = Load(fleet, fleet.serving, PROFILE, self.plan.seed)
             self.began_s = time.monotonic()
             load.start()
             try:
-                await self._storm(fleet, load)
+                await self._inject_faults(fleet, load)
                 await load.quiet()
                 await load.drain()
                 is_drained = True
@@ -164,13 +164,15 @@ class Run:
 
     # --- faults -------------------------------------------------------------------------------------------------------
 
-    async def _storm(self, fleet: Fleet, load: Load) -> None:
+    async def _inject_faults(self, fleet: Fleet, load: Load) -> None:
         left, switches = spread(self.plan.kinds, self.rng), []
-        await self._calm(load)
+        await self._pause(load)
         if self.plan.release:
             await self._faults(fleet, load, left, MIXED_SHARE * self.plan.seconds)
             await finish_upgrade(fleet)
-            say(f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished")
+            print_progress(
+                f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished"
+            )
             switches = [name for name in left if name in SWITCHES]
         left = [name for name in left if name not in SWITCHES]
         await self._faults(fleet, load, left, self.plan.seconds)
@@ -181,15 +183,15 @@ class Run:
         while names and time.monotonic() < self.began_s + until_s:
             kinds = take(names) if self.plan.once else self._choose(names)
             await self._episode(fleet, load, [kind(fleet, self.rng) for kind in kinds])
-            await self._calm(load)
+            await self._pause(load)
 
     def _choose(self, names: list[str]) -> list[type[Fault]]:
-        """A fault, or two of different layers."""
+        """Choose one fault, or two in different layers."""
         kinds = [FAULTS[name] for name in sorted(names)]
         switches = [kind for kind in kinds if kind.name in SWITCHES]
         chosen = self.rng.choice(switches if switches and self.rng.random() < SWITCH_CHANCE else kinds)
-        others = [kind for kind in kinds if kind.layer != chosen.layer and not kind.goes_alone]
-        if chosen.goes_alone or not others or self.rng.random() > PAIR_CHANCE:
+        others = [kind for kind in kinds if kind.layer != chosen.layer and not kind.runs_alone]
+        if chosen.runs_alone or not others or self.rng.random() > PAIR_CHANCE:
             return [chosen]
         return [chosen, self.rng.choice(others)]
 
@@ -203,25 +205,25 @@ class Run:
         for fault in reversed(faults):
             await fault.heal()
         healed_s = time.monotonic()
-        mended = [await fault.mend() for fault in faults]
+        repairs = [await fault.await_repair() for fault in faults]
         await fleet.recovered()
         episode.recovered_s = time.monotonic() - healed_s
-        episode.told = "; ".join(filter(None, [*told, *mended]))
+        episode.told = "; ".join(filter(None, [*told, *repairs]))
         for fault in faults:
             for name in fault.hit:
-                fleet.may_end(name, may=False)
+                fleet.may_exit(name, may=False)
         episode.healed_s = healed_s
         episode.operations = sum(load.history.answers.values()) - operations
-        say(
+        print_progress(
             f"  [{time.monotonic() - self.began_s:5.0f} s] {' + '.join(episode.kinds)}: {episode.told}; "
             f"{healed_s - begun_s:.1f} s; all serve after {episode.recovered_s:.2f} s"
         )
 
-    async def _calm(self, load: Load) -> None:
-        await self._wait(load, CALM_S[0] if self.plan.once else self.rng.uniform(*CALM_S))
+    async def _pause(self, load: Load) -> None:
+        await self._wait(load, PAUSE_S[0] if self.plan.once else self.rng.uniform(*PAUSE_S))
 
     async def _wait(self, load: Load, seconds: float) -> None:
-        """Let time pass, but not if the load has failed meanwhile."""
+        """Sleep for `seconds`, but raise immediately if a task of the load fails."""
         ends_s = time.monotonic() + seconds
         while time.monotonic() < ends_s:
             for task in [*load.producers, *load.consumers]:
@@ -242,7 +244,7 @@ class Run:
     # --- state --------------------------------------------------------------------------------------------------------
 
     async def _digests(self, fleet: Fleet) -> dict[str, str]:
-        """Wait until all replicas have applied the same, and ask what they hold."""
+        """Wait until all replicas have applied the same index, and return their state digests."""
 
         async def told() -> dict[str, str] | None:
             answers = {name: await fleet.call(name, "GET", "/v1/cluster/digest") for name in fleet.nodes}
@@ -256,11 +258,11 @@ class Run:
 
 
 def take(left: list[str]) -> list[type[Fault]]:
-    """Take the next fault, and with it the next one that may go on at the same time."""
+    """Remove and return the next fault, together with the next one that may overlap with it."""
     chosen = FAULTS[left.pop(0)]
     for name in left:
         other = FAULTS[name]
-        if other.layer != chosen.layer and not (chosen.goes_alone or other.goes_alone):
+        if other.layer != chosen.layer and not (chosen.runs_alone or other.runs_alone):
             left.remove(name)
             return [chosen, other]
     return [chosen]
@@ -271,7 +273,7 @@ def _listed(counts: Mapping[str, int]) -> str:
 
 
 def summary(verdict: Verdict) -> str:
-    """A run in a few lines."""
+    """Summarize a run in a few lines."""
     kinds = Counter(kind for episode in verdict.episodes for kind in episode.kinds)
     worst = max(verdict.episodes, key=lambda episode: episode.recovered_s, default=None)
     lines = [

@@ -1,8 +1,8 @@
-"""Full load on three nodes to which nothing is done: `python -m tests.chaos.soak --minutes 10`, or `make soak`.
+"""Sustained full load on three nodes, without faults: `python -m tests.chaos.soak --minutes 10`, or `make soak`.
 
-Nobody may ask for an election, no request may fail, and nothing may be lost, come twice or be damaged, however long it
-goes on. Rounds of `trimaran bench`'s stream follow one another: single messages, small batches and large ones.
-With `--backlog-gib` the load is a paced backlog instead, and memory, latency and files are judged, too.
+No node may start an election, no request may fail, and no message may be lost, duplicated or corrupted. The load cycles
+through rounds of the stream workload of `trimaran bench`, with single messages, small batches and large ones. With
+`--backlog-gib`, the load is a rate-limited backlog instead, and memory, latency and disk use are also checked.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from itertools import cycle
 from pathlib import Path
 
 from benchmarks.sizes.traffic import GIB, MIB
-from tests.chaos.run import say
+from tests.chaos.run import print_progress
 from tests.chaos.soak_backlog import CYCLES, STAGES, Backlog, judge
 from tests.processes.nodes import Cluster
 from trimaran.cli.loadgen.load import Bench, BenchError, Plan
@@ -29,12 +29,12 @@ from trimaran.cluster.election_log import ELECTION_STEPS
 QUEUE = "soak"
 CONNECTIONS = 64
 BATCHES = {1: 20_000, 10: 50_000, 100: 100_000}
-"""Messages of a round, by how many are sent at once: each takes some ten seconds on two cores."""
+"""The messages per round, by batch size. Each round takes about ten seconds on two cores."""
 
 
 @dataclass(slots=True)
-class Soaked:
-    """What a soak has come to so far. `memory_mib`: of all processes, after each round."""
+class SoakResult:
+    """The results of a soak so far. `memory_mib` is the total of all processes after each round."""
 
     seconds: float = 0.0
     rounds: int = 0
@@ -46,15 +46,15 @@ class Soaked:
 
 
 class Soak:
-    """A soak of a cluster that is ready."""
+    """A soak test of a running cluster."""
 
     def __init__(self, cluster: Cluster, scale: float = 1.0) -> None:
         """`scale` makes rounds shorter."""
         self._cluster, self._scale = cluster, scale
-        self.soaked = Soaked()
+        self.soaked = SoakResult()
 
-    async def run(self, seconds: float) -> Soaked:
-        """Load it for so long, and to the end of the last round."""
+    async def run(self, seconds: float) -> SoakResult:
+        """Run rounds until `seconds` have passed and the last round has finished."""
         began_s, soaked = time.monotonic(), self.soaked
         await self._cluster.ok("n1", "PUT", f"/v1/queues/{QUEUE}", {})
         async with self._without_elections():
@@ -62,7 +62,7 @@ class Soak:
                 await self._round(batch, max(batch, int(messages * self._scale)))
                 soaked.seconds = time.monotonic() - began_s
                 soaked.memory_mib.append(self._memory_mib())
-                say(
+                print_progress(
                     f"[{soaked.seconds:5.0f} s] {soaked.messages:,} messages, {soaked.messages / soaked.seconds:,.0f} "
                     f"a second, {soaked.memory_mib[-1]:.0f} MiB"
                 )
@@ -71,7 +71,7 @@ class Soak:
         return soaked
 
     async def run_backlog(self, seconds: float, peak_bytes: float) -> Backlog:
-        """Have a backlog grow to `peak_bytes` and shrink again, several times in so long."""
+        """Grow a backlog to `peak_bytes` and drain it again, several times within `seconds`."""
         backlog = Backlog([node.url for node in self._cluster.nodes.values()], peak_bytes)
         async with self._without_elections():
             try:
@@ -85,7 +85,7 @@ class Soak:
 
     @asynccontextmanager
     async def _without_elections(self) -> AsyncIterator[None]:
-        """Count it as trouble if anybody so much as asks for an election meanwhile."""
+        """Record a problem if any node so much as requests pre-votes while the block runs."""
         terms = await self._terms()
         heard = {node.log: node.log.stat().st_size for node in self._cluster.nodes.values()}
         yield
@@ -119,7 +119,7 @@ class Soak:
             soaked.troubles.append(f"round {soaked.rounds}: {result.retries} requests failed")
 
     async def _terms(self) -> dict[str, int]:
-        """The term that each node is in; 0 if it does not answer."""
+        """Return each node's term, or 0 for a node that does not respond."""
         answers = {name: await self._cluster.call(name, "GET", "/v1/cluster") for name in self._cluster.nodes}
         return {name: told["shards"][0]["term"] if status == 200 else 0 for name, (status, told) in answers.items()}
 
@@ -135,7 +135,7 @@ class Soak:
 
 async def _full_load(soak: Soak, seconds: float) -> list[str]:
     soaked = await soak.run(seconds)
-    say(
+    print_progress(
         f"{soaked.rounds} rounds, {soaked.messages:,} messages, {soaked.requests:,} requests in "
         f"{soaked.seconds / 60:.1f} minutes; the slowest message took {soaked.end_to_end_max_ms:,.0f} ms; memory "
         f"{soaked.memory_mib[0]:.0f} MiB after the first round, {soaked.memory_mib[-1]:.0f} MiB after the last"
@@ -146,10 +146,10 @@ async def _full_load(soak: Soak, seconds: float) -> list[str]:
 async def _paced_load(soak: Soak, seconds: float, peak_bytes: float) -> list[str]:
     backlog = await soak.run_backlog(seconds, peak_bytes)
     flows = backlog.flows
-    say(f"{sum(flow.acked for flow in flows):,} messages, {sum(flow.requests for flow in flows):,} requests")
+    print_progress(f"{sum(flow.acked for flow in flows):,} messages, {sum(flow.requests for flow in flows):,} requests")
     findings = judge(backlog.samples) if len(backlog.samples) == CYCLES * 2 * STAGES else []
     for finding, _ in findings:
-        say(finding)
+        print_progress(finding)
     return soak.soaked.troubles + [finding for finding, is_fine in findings if not is_fine]
 
 
@@ -163,13 +163,15 @@ async def _troubles(directory: Path, seconds: float, peak_bytes: float) -> list[
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10)
-    parser.add_argument("--backlog-gib", type=float, default=0, help="the peak; three times as much is on the disk")
+    parser.add_argument(
+        "--backlog-gib", type=float, default=0, help="peak backlog; the three nodes store three times as much"
+    )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="trimaran-soak-") as directory:
         troubles = asyncio.run(_troubles(Path(directory), 60 * options.minutes, options.backlog_gib * GIB))
     for trouble in troubles:
-        say(f"TROUBLE {trouble}")
-    say("FAILED" if troubles else "no election, no failed request, nothing lost")
+        print_progress(f"TROUBLE {trouble}")
+    print_progress("FAILED" if troubles else "no election, no failed request, nothing lost")
     return 1 if troubles else 0
 
 

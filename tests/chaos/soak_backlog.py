@@ -1,7 +1,7 @@
-"""The soak's paced load: a backlog that grows and shrinks in cycles, and the judgement whether all stays flat.
+"""The soak's rate-limited load: a backlog that grows and shrinks in cycles, and a check that resource use stays flat.
 
-Beside it a slow queue gets a message with every batch and keeps it to the end, so that no file of the log dies by
-itself; and single messages go through a third queue, whose latency is measured.
+A slow queue gets one message per batch and keeps it to the end, so that no log file can be freed without compaction.
+Latency is measured with single messages on a third queue.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from statistics import median
 from typing import NamedTuple
 
 from benchmarks.sizes.traffic import GIB, KIB, MIB, Flow, family, metrics, paced
-from tests.chaos.run import say
+from tests.chaos.run import print_progress
 from trimaran.cli.loadgen.load import Latency
 
 CYCLES = 3
@@ -20,20 +20,22 @@ STAGES = 10
 """Samples while the backlog grows, and as many while it shrinks."""
 BODY_BYTES, BATCH = 16 * KIB, 128
 PROBE_EVERY = 5
-"""Batches for each single message that is timed."""
+"""The number of batches per latency probe."""
 
 LATENCY_RATIO_MAX = 1.5
-"""Of the medians: beside a large backlog to a small one, and in the last cycle to the first."""
+"""The limit for the ratio of median latencies: large backlog to small, and last cycle to first."""
 MEMORY_RATIO_MAX = 1.2
-"""Of the peaks: in the last cycle to the first, in which caches fill."""
+"""The limit for the ratio of peak memory in the last cycle to the first, in which the caches fill."""
 PROCESS_BYTES_MAX = 200_000_000
-"""Resident memory of any process, whatever waits."""
+"""The limit for the resident memory of any process, whatever the backlog."""
 FILES_RATIO_MAX, FILES_SLACK_BYTES = 2.5, 2 * GIB
-"""Files at the end of a cycle, to what waits. The slack: compaction begins at 1 GiB, and follows the consumers."""
+"""The limit for disk use relative to the backlog after a cycle. The slack is for compaction, which starts at 1 GiB and
+lags behind the consumers.
+"""
 
 
 class Sample(NamedTuple):
-    """The end of a stage. `file_bytes`: of the fullest node; `probes_s`: times to send, receive and ack a message."""
+    """Measurements after a stage. `file_bytes` is for the fullest node. Each probe is a send, receive and ack."""
 
     cycle: int
     waiting_bytes: int
@@ -43,7 +45,7 @@ class Sample(NamedTuple):
 
 
 class Backlog:
-    """The load on a cluster that is ready."""
+    """The backlog load on a running cluster."""
 
     def __init__(self, urls: list[str], peak_bytes: float) -> None:
         self._urls = urls
@@ -52,7 +54,7 @@ class Backlog:
         self.samples: list[Sample] = []
 
     async def run(self, seconds: float) -> None:
-        """Go through all cycles in so much time. Raises `BenchError` or `OSError` at the first request that fails."""
+        """Run all cycles within `seconds`. Raises `BenchError` or `OSError` at the first failed request."""
         for url, queue in zip(self._urls, ("backlog", "slow", "probe"), strict=True):
             self.flows.append(await Flow.create(url, queue, BODY_BYTES))
         backlog, slow, probe = self.flows
@@ -80,7 +82,7 @@ class Backlog:
         resident = [each for node in nodes for each in family(node, "process_resident_bytes")]
         self.samples.append(Sample(cycle, waiting, files, resident, probes_s))
         took = Latency.of(probes_s)
-        say(
+        print_progress(
             f"[{seconds:5.0f} s] GiB: {waiting / GIB:.2f} waiting, {files / GIB:.2f} of files, {moved / GIB:.2f} "
             f"moved; memory {sum(resident) / MIB:.0f} MiB, largest {max(resident) / MIB:.0f}; p50 {took.p50_ms:.1f} "
             f"ms, p99 {took.p99_ms:.0f}, max {took.max_ms:.0f}; load {os.getloadavg()[0]:.1f}"

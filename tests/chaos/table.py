@@ -1,4 +1,4 @@
-"""The table of docs/internals/testing.md, from the results of runs."""
+"""Formats the results of chaos runs as a Markdown table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.chaos.run import Verdict
 
 
 def table(verdicts: Sequence[Verdict]) -> str:
-    """What all runs came to, by class of fault."""
+    """Return a table of the results of all runs, by fault."""
     lines = [
         "| Fault | How it is made | Times | Runs | Operations | Lost | Unexplained duplicates | Worst first write | "
         "Worst recovery |",

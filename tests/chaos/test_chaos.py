@@ -1,4 +1,4 @@
-"""Faults of every family, briefly, on real nodes, of which nothing outlives the run. `make chaos` is the long form."""
+"""A short chaos run with faults of every family, and its cleanup. `make chaos` is the long version."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 
 from tests.chaos import __main__ as command
 from tests.chaos.faults import FAMILIES, FAULTS, spread
-from tests.chaos.fleet import NEVER_SAID, never_said
+from tests.chaos.fleet import FORBIDDEN_EVENTS, forbidden_events
 from tests.chaos.run import take
 from tests.chaos.tools import obstacle
 from tests.processes.nodes import eventually
@@ -27,7 +27,7 @@ SECONDS = 60
 CHAOS = (sys.executable, "-m", "tests.chaos", "--runs", "1", "--nodes", "3", "--once")
 
 
-def test_faults_are_spread_over_the_families_and_go_together_if_they_can() -> None:
+def test_fault_order_covers_all_families_and_pairs_compatible_faults() -> None:
     names = spread(list(FAULTS), random.Random("1"))
     assert sorted(names) == sorted(FAULTS)
     first = set(names[: len(FAMILIES)])
@@ -38,11 +38,11 @@ def test_faults_are_spread_over_the_families_and_go_together_if_they_can() -> No
     assert sorted(kind.name for kinds in turns for kind in kinds) == sorted(FAULTS)
     for kinds in turns:
         assert len({kind.layer for kind in kinds}) == len(kinds)
-        assert len(kinds) == 1 or not any(kind.goes_alone for kind in kinds)
+        assert len(kinds) == 1 or not any(kind.runs_alone for kind in kinds)
     assert sum(len(kinds) == 2 for kinds in turns) >= 5
 
 
-def test_a_defect_that_a_fresh_start_would_hide_is_seen_in_the_log() -> None:
+def test_log_check_finds_defects_that_a_restart_would_hide() -> None:
     said = [
         '{"event": "storage failed", "error": "StorageFailure: EIO", "level": "critical"}',
         '{"event": "shard failed", "error": "BrokenInvariantError: entry 1", "level": "critical"}',
@@ -51,18 +51,18 @@ def test_a_defect_that_a_fresh_start_would_hide_is_seen_in_the_log() -> None:
         "Fatal Python error: Segmentation fault",
         "  File trimaran/node/gateway.py, line 1",
     ]
-    assert never_said("\n".join(said)) == [
+    assert forbidden_events("\n".join(said)) == [
         "shard failed: BrokenInvariantError: entry 1",
         "Fatal Python error: Segmentation fault",
     ]
 
 
-def test_every_reason_for_which_a_process_ends_at_once_is_a_defect_but_for_its_disk() -> None:
+def test_log_check_forbids_every_fatal_event_except_storage_failure() -> None:
     sources = [
         path.read_text() for package in ("api", "cluster", "trimaran/node") for path in Path(package).rglob("*.py")
     ]
     reasons = {reason for source in sources for reason in re.findall(r'(?<![\w.])fail\("([^"]+)"', source)}
-    assert reasons - NEVER_SAID == {"storage failed"}
+    assert reasons - FORBIDDEN_EVENTS == {"storage failed"}
 
 
 def test_upgrade_runs_come_in_turn_and_are_skipped_with_a_reason_without_history(
@@ -85,8 +85,8 @@ def world() -> None:
 
 @pytest.mark.alone
 @pytest.mark.usefixtures("world")
-def test_faults_of_every_family_once() -> None:
-    """Which of each family come first depends on the day; what a run says at its begin names the seed."""
+def test_chaos_run_with_faults_of_every_family() -> None:
+    """The date is the seed, and selects the first fault of each family. The run prints the seed at its start."""
     seed = datetime.date.today().isoformat()
     ended = subprocess.run(
         [*CHAOS, "--seconds", str(SECONDS), "--seed", seed],
@@ -113,14 +113,14 @@ def ours(directory: Path) -> list[str]:
 
 
 def loops() -> str:
-    """The files behind loop devices."""
+    """Return the backing files of all loop devices."""
     argv = ("losetup", "--list", "--noheadings", "--output", "BACK-FILE")
     return subprocess.run(argv, capture_output=True, text=True, check=True).stdout
 
 
 @pytest.mark.usefixtures("world")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-async def test_nothing_outlives_a_run_that_is_ended(tmp_path: Path, number: signal.Signals) -> None:
+async def test_chaos_cleanup_leaves_nothing_after_an_interrupted_run(tmp_path: Path, number: signal.Signals) -> None:
     process = await asyncio.create_subprocess_exec(
         *(*CHAOS, "--seconds", "60", "--faults", "pause-one"),
         stderr=asyncio.subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""The checker is fed histories that are good, and histories that are bad in one way, and must say in which."""
+"""The history checker accepts valid histories, and names the one violation in each invalid history."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from tests.chaos.history import (
 
 
 def sent(*bodies: str, ids: list[int] | None = None, at_s: float = 0.0) -> Sending:
-    """A batch, asked at `at_s` and answered 0.1 s later."""
+    """Return a send that is requested at `at_s` and confirmed 0.1 s later."""
     return Sending("q", list(bodies), at_s, at_s + 0.1, ids)
 
 
 def given(
-    message_id: int, body: str, at_s: float, *, attempt: int = 1, end: str = ACKED, wish: str = "ack"
+    message_id: int, body: str, at_s: float, *, attempt: int = 1, end: str = ACKED, action: str = "ack"
 ) -> Delivery:
-    """A delivery asked at `at_s`, received 0.1 s later, leased for 10 s, and settled from 0.2 s to 0.3 s later."""
+    """Return a delivery requested at `at_s`, received after 0.1 s, leased for 10 s, and settled at 0.2 to 0.3 s."""
     receipt = f"{message_id}.{attempt}"
-    return Delivery("q", message_id, attempt, body, receipt, at_s, at_s + 0.1, 10, end, wish, at_s + 0.2, at_s + 0.3)
+    return Delivery("q", message_id, attempt, body, receipt, at_s, at_s + 0.1, 10, end, action, at_s + 0.2, at_s + 0.3)
 
 
 def received(*deliveries: Delivery, unsure: bool = False) -> Receiving:
@@ -53,7 +53,7 @@ def found(*events: Sending | Receiving, drained: bool = True) -> Findings:
     return check(history, drained=drained)
 
 
-def test_a_good_history_has_no_violations() -> None:
+def test_valid_history_has_no_violations() -> None:
     findings = found(
         sent("a", "b", ids=[1, 2]),
         sent("c", at_s=1),  # never answered, never seen
@@ -69,31 +69,31 @@ def test_a_good_history_has_no_violations() -> None:
 @pytest.mark.parametrize(
     ("earlier", "later_s", "cause"),
     [
-        (given(1, "a", 1, end=DIED, wish=""), 11.0, "consumer died"),
+        (given(1, "a", 1, end=DIED, action=""), 11.0, "consumer died"),
         (given(1, "a", 1, end=UNKNOWN), 11.0, "ack unanswered"),
-        (given(1, "a", 1, end=NACKED, wish="nack"), 1.2, "nacked"),
-        (given(1, "a", 1, end=UNKNOWN, wish="nack"), 1.2, "nack unanswered"),
+        (given(1, "a", 1, end=NACKED, action="nack"), 1.2, "nacked"),
+        (given(1, "a", 1, end=UNKNOWN, action="nack"), 1.2, "nack unanswered"),
         (replace(given(1, "a", 1, end=STALE), end_asked_s=12.0, end_known_s=12.1), 11.0, "lease expired"),
     ],
 )
-def test_a_second_delivery_has_a_cause(earlier: Delivery, later_s: float, cause: str) -> None:
+def test_redelivery_is_attributed_to_its_cause(earlier: Delivery, later_s: float, cause: str) -> None:
     findings = found(sent("a", ids=[1]), received(earlier), received(given(1, "a", later_s, attempt=2)))
     assert not findings.violations
     assert +findings.duplicates == Counter({cause: 1})
 
 
-def test_attempts_that_nobody_saw_are_explained_by_receives_without_an_answer() -> None:
+def test_unseen_attempts_are_explained_by_receives_without_a_response() -> None:
     events = (sent("a", ids=[1]), received(given(1, "a", 20, attempt=3)))
     findings = found(*events, unanswered(1), unanswered(5))
     assert not findings.violations
     assert +findings.duplicates == Counter({"receive unanswered": 2})
     findings = found(*events, unanswered(1))
     assert findings.unexplained == 1
-    [told] = findings.violations
-    assert "2 of them by 1 lost receives" in told
+    [violation] = findings.violations
+    assert "2 of them by 1 lost receives" in violation
 
 
-def test_a_receive_without_an_answer_explains_no_more_than_it_asked_for() -> None:
+def test_lost_receive_explains_no_more_messages_than_it_requested() -> None:
     bodies = [f"m{number}" for number in range(11)]
     again = [given(number, body, 20, attempt=2) for number, body in enumerate(bodies, 1)]
     events = (sent(*bodies, ids=list(range(1, 12))), received(*again), unanswered(1))
@@ -102,7 +102,7 @@ def test_a_receive_without_an_answer_explains_no_more_than_it_asked_for() -> Non
     assert findings.violations == ["unexplained: 11 deliveries that nobody saw, at most 10 were lost"]
 
 
-def test_a_lease_may_be_extended_and_a_delayed_message_come_after_later_ones() -> None:
+def test_lease_extension_and_delayed_delivery_are_allowed() -> None:
     delayed = replace(sent("b", ids=[2]), delay_s=3)
     findings = found(
         A,
@@ -111,20 +111,20 @@ def test_a_lease_may_be_extended_and_a_delayed_message_come_after_later_ones() -
         received(given(3, "c", 1)),
         nothing(1.5),
         received(given(2, "b", 3)),
-        received(replace(given(1, "a", 3, end=DIED, wish=""), extended_s=8)),
+        received(replace(given(1, "a", 3, end=DIED, action=""), extended_s=8)),
         received(given(1, "a", 18, attempt=2)),
     )
     assert not findings.violations
 
 
-def test_a_lease_may_end_by_the_slew_of_the_cluster_clock_early_and_no_more() -> None:
-    died = given(1, "a", 1, end=DIED, wish="")
+def test_lease_may_expire_early_only_by_the_cluster_clock_slew() -> None:
+    died = given(1, "a", 1, end=DIED, action="")
     assert not found(sent("a", ids=[1]), received(died), received(given(1, "a", 10.81, attempt=2))).violations
     assert found(sent("a", ids=[1]), received(died), received(given(1, "a", 10.79, attempt=2))).violations
 
 
-def test_an_attempt_that_nobody_saw_took_a_receive_of_its_own_and_a_whole_lease() -> None:
-    died = given(1, "a", 1, end=DIED, wish="")
+def test_unseen_attempt_needs_its_own_receive_and_a_full_lease() -> None:
+    died = given(1, "a", 1, end=DIED, action="")
 
     def violations(*lost: Receiving, again_s: float) -> list[str]:
         again = given(1, "a", again_s, attempt=3)
@@ -134,11 +134,11 @@ def test_an_attempt_that_nobody_saw_took_a_receive_of_its_own_and_a_whole_lease(
 
     assert not violations(through("x", unanswered(2)), again_s=20.71)
     assert not violations(unanswered(10), again_s=20.71)
-    [told] = violations(unanswered(2), again_s=20.69)
-    assert "a lease that nobody saw ended early" in told
+    [violation] = violations(unanswered(2), again_s=20.69)
+    assert "a lease that nobody saw ended early" in violation
     for lost in (through("y", unanswered(2)), unanswered(11)):
-        [told] = violations(lost, again_s=20.71)
-        assert "1 of them by 0 lost receives" in told
+        [violation] = violations(lost, again_s=20.71)
+        assert "1 of them by 0 lost receives" in violation
 
 
 A = sent("a", ids=[1])
@@ -151,7 +151,7 @@ BAD: dict[str, tuple[list[Sending | Receiving], str]] = {
         "twice: 1 times a message stands under several ids: a",
     ),
     "a message got another's body": (
-        [sent("a", "b"), received(given(1, "a", 1, end=DIED, wish="")), received(given(1, "b", 20, attempt=2))],
+        [sent("a", "b"), received(given(1, "a", 1, end=DIED, action="")), received(given(1, "b", 20, attempt=2))],
         "mixed: 1 times a message shares its id with another: 1",
     ),
     "an acked message comes back": ([A, GIVEN, received(given(1, "a", 60, attempt=2))], "acked, then delivered"),
@@ -160,7 +160,7 @@ BAD: dict[str, tuple[list[Sending | Receiving], str]] = {
         "acked, then delivered",
     ),
     "two leases overlap": (
-        [A, received(given(1, "a", 1, end=DIED, wish="")), received(given(1, "a", 5, attempt=2))],
+        [A, received(given(1, "a", 1, end=DIED, action="")), received(given(1, "a", 5, attempt=2))],
         "two leases overlap",
     ),
     "two leases overlap, the first acked without an answer": (
@@ -174,7 +174,7 @@ BAD: dict[str, tuple[list[Sending | Receiving], str]] = {
     "a nacked message comes back before its delay is over": (
         [
             A,
-            received(replace(given(1, "a", 1, end=NACKED, wish="nack"), delay_s=5)),
+            received(replace(given(1, "a", 1, end=NACKED, action="nack"), delay_s=5)),
             received(given(1, "a", 3, attempt=2)),
         ],
         "came back before its delay was over",
@@ -182,7 +182,7 @@ BAD: dict[str, tuple[list[Sending | Receiving], str]] = {
     "a lease that was extended ends as if it were not": (
         [
             A,
-            received(replace(given(1, "a", 1, end=DIED, wish=""), extended_s=6)),
+            received(replace(given(1, "a", 1, end=DIED, action=""), extended_s=6)),
             received(given(1, "a", 14, attempt=2)),
         ],
         "two leases overlap",
@@ -231,13 +231,13 @@ def of_kinds(sending: Sending, *kinds: str) -> Sending:
 
 
 def through(wanted: str, receiving: Receiving, *kinds: str) -> Receiving:
-    """The same receive with a filter that wants these kinds (none: it has no filter), and of which kinds came what."""
+    """Return the receive with a filter for the `wanted` kinds (empty: no filter), and with these delivered kinds."""
     deliveries = [replace(each, kind=kind) for each, kind in zip(receiving.deliveries, kinds, strict=True)]
     return replace(receiving, deliveries=deliveries, wanted=frozenset(wanted) if wanted else None)
 
 
 def nothing(at_s: float) -> Receiving:
-    """A receive that was told, 0.1 s after it asked, that nothing is there."""
+    """Return a receive that got an empty response after 0.1 s."""
     return Receiving("q", 10, at_s, at_s + 0.1)
 
 
@@ -263,7 +263,7 @@ BAD_FILTERS: dict[str, tuple[list[Sending | Receiving], str]] = {
     "what came through a filter comes again": (
         [
             XYX,
-            through("x", received(given(1, "a", 1, end=DIED, wish="")), "x"),
+            through("x", received(given(1, "a", 1, end=DIED, action="")), "x"),
             through("", received(given(1, "a", 2, attempt=2)), "x"),
             *GONE,
         ],
@@ -296,18 +296,18 @@ BAD_FILTERS: dict[str, tuple[list[Sending | Receiving], str]] = {
 }
 
 
-def test_filters_choose_and_the_rest_waits_for_others() -> None:
+def test_filtered_receives_leave_other_messages_for_other_consumers() -> None:
     findings = found(
         XYX,
         through("z", nothing(0.2)),  # nothing of that kind was there
-        through("x", nothing(0.05)),  # asked before the messages were kept
+        through("x", nothing(0.05)),  # requested before the send was confirmed
         replace(through("x", nothing(0.3)), is_unsure=True),
         replace(through("x", nothing(0.4)), is_indexing=True),
         through("x", received(given(1, "a", 1), given(3, "c", 1)), *"xx"),
-        through("x", nothing(0.95)),  # was still asking when they were taken
+        through("x", nothing(0.95)),  # still in flight when the messages were leased
         through("x", nothing(2)),
-        through("y", received(given(2, "b", 3, end=DIED, wish="")), "y"),
-        through("y", nothing(4)),  # leased to somebody else
+        through("y", received(given(2, "b", 3, end=DIED, action="")), "y"),
+        through("y", nothing(4)),  # leased to another consumer
         through("", received(given(2, "b", 13, attempt=2)), "y"),
     )
     assert not findings.violations
@@ -330,7 +330,7 @@ BAD_GROUPS: dict[str, tuple[list[Sending | Receiving], str]] = {
     "a message comes although one before it waits for its next attempt": (
         [
             AB,
-            in_group(replace(given(1, "a", 1, end=NACKED, wish="nack"), delay_s=5)),
+            in_group(replace(given(1, "a", 1, end=NACKED, action="nack"), delay_s=5)),
             in_group(given(2, "b", 3)),
             in_group(given(1, "a", 9, attempt=2)),
         ],
@@ -348,12 +348,12 @@ BAD_GROUPS: dict[str, tuple[list[Sending | Receiving], str]] = {
 }
 
 
-def test_groups_come_independently_of_each_other_and_again_after_a_lease() -> None:
+def test_fifo_groups_are_independent_and_redelivered_after_a_lease() -> None:
     other = replace(sent("c", at_s=0.5, ids=[3]), group="h")
     findings = found(
         AB,
         other,
-        in_group(replace(given(1, "a", 1, end=DIED, wish=""), group="g")),
+        in_group(replace(given(1, "a", 1, end=DIED, action=""), group="g")),
         received(replace(given(3, "c", 1.05), group="h")),
         in_group(given(1, "a", 11, attempt=2, end=UNKNOWN), given(2, "b", 11)),
     )
@@ -361,23 +361,23 @@ def test_groups_come_independently_of_each_other_and_again_after_a_lease() -> No
 
 
 @pytest.mark.parametrize("name", BAD | BAD_GROUPS | BAD_FILTERS)
-def test_what_must_not_be_is_reported(name: str) -> None:
+def test_violation_is_reported(name: str) -> None:
     events, words = (BAD | BAD_GROUPS | BAD_FILTERS)[name]
     violations = found(*events).violations
     assert len(violations) == 1, violations
     assert words in violations[0]
 
 
-def test_nothing_is_called_lost_before_the_queues_are_drained() -> None:
+def test_loss_is_not_reported_before_the_queues_are_drained() -> None:
     assert not found(A, drained=False).violations
 
 
-def test_receives_under_way_at_once_may_come_in_any_order() -> None:
+def test_concurrent_receives_may_complete_in_any_order() -> None:
     late = Receiving("q", 10, 1.05, 1.2, [given(1, "a", 1.05)])
     assert not found(sent("a", "b", ids=[1, 2]), received(given(2, "b", 1)), late).violations
 
 
-def test_a_count_must_lie_within_what_the_history_allows() -> None:
+def test_queue_count_must_be_within_the_bounds_of_the_history() -> None:
     history = History(
         [sent("a", "b", "c", ids=[1, 2, 3]), sent("d", at_s=1)],
         [received(given(1, "a", 1), given(2, "b", 1, end=UNKNOWN))],
@@ -391,9 +391,9 @@ def test_a_count_must_lie_within_what_the_history_allows() -> None:
     ]
 
 
-def test_what_was_seen_once_counts_until_its_ack_was_asked_for() -> None:
-    """Else a message could vanish after it was nacked, as many times as sends without an answer were acked."""
-    nacked = given(2, "b", 1, end=NACKED, wish="nack")
+def test_queue_count_includes_delivered_messages_until_their_ack_is_requested() -> None:
+    """Otherwise each acked message from an unconfirmed send could hide the loss of a nacked message."""
+    nacked = given(2, "b", 1, end=NACKED, action="nack")
     history = History(
         [sent("a", ids=[1]), sent("b"), sent("c", at_s=1)],
         [received(nacked, given(3, "c", 1)), received(replace(given(1, "a", 0.5), end=STALE, end_known_s=13))],
@@ -403,5 +403,5 @@ def test_what_was_seen_once_counts_until_its_ack_was_asked_for() -> None:
     assert check(history, drained=True).violations == ["count: q says 0 messages, but there are 2 to 2"]
 
 
-def test_an_answer_that_no_rule_allows_is_reported() -> None:
+def test_unexpected_response_is_reported() -> None:
     assert check(History(surprises=["send: 500 {}"] * 2), drained=True).violations == ["answer: 2 times send: 500 {}"]

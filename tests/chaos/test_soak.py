@@ -1,4 +1,4 @@
-"""The soak itself: it is content with a cluster that nothing happens to, and with no other."""
+"""The soak test passes on an undisturbed cluster, and fails on a disturbed one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.processes.nodes import Cluster, eventually
 pytestmark = pytest.mark.processes
 
 
-async def test_a_soak_is_content_until_a_leader_is_lost(tmp_path: Path) -> None:
+async def test_soak_passes_until_the_leader_is_lost(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         soaked = await Soak(cluster, scale=0.01).run(0.0)
@@ -38,7 +38,7 @@ async def test_a_soak_is_content_until_a_leader_is_lost(tmp_path: Path) -> None:
         assert "requests failed" in troubles
 
 
-async def test_a_backlog_grows_and_shrinks_and_a_strange_message_is_noticed(
+async def test_soak_backlog_grows_and_shrinks_and_detects_a_foreign_message(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(soak_backlog, "STAGES", 1)
@@ -50,7 +50,7 @@ async def test_a_backlog_grows_and_shrinks_and_a_strange_message_is_noticed(
         await cluster.ok("n1", "POST", "/v1/queues/backlog/messages", {"messages": [{"body": "strange"}]})
         soak = Soak(cluster)
         await soak.run_backlog(0.01, 0)
-        assert "lost, doubled or damaged" in soak.soaked.troubles[0]
+        assert "lost, duplicated or corrupted" in soak.soaked.troubles[0]
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ async def test_a_backlog_grows_and_shrinks_and_a_strange_message_is_noticed(
         ("files after each cycle", [3], {"file_bytes": 3e9}),
     ],
 )
-def test_what_is_not_flat_is_noticed(finding: str, places: list[int], change: dict[str, Any]) -> None:
+def test_soak_detects_growth_in_latency_memory_and_disk_use(finding: str, places: list[int], change: dict[str, Any]) -> None:
     samples = [Sample(cycle, size, size, [100e6], [0.01]) for cycle in range(3) for size in (6 << 30, 0)]
     for place in places:
         samples[place] = samples[place]._replace(**change)

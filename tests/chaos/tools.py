@@ -1,7 +1,7 @@
-"""What chaos needs of the machine: root, tools, and a kernel that lets it build a world of its own.
+"""The requirements of the chaos tests: root, some tools, and a kernel that can create a sandbox.
 
-The world is a set of new namespaces (network, mounts, processes). Whatever happens in it, nothing outside is touched,
-and when its first process ends, even by SIGKILL, the kernel takes everything with it: processes, networks, mounts.
+The sandbox is a set of new network, mount and PID namespaces, so nothing outside it is affected. When its first process
+exits, even by SIGKILL, the kernel removes all its processes, networks and mounts.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ PACKAGES = {
     "nsenter": "util-linux",
     "unshare": "util-linux",
 }
-"""Which Debian package has which tool."""
+"""The Debian package that provides each tool."""
 INSTALL_S = 300
-WORLD = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
+SANDBOX = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 _TRIAL = r"""
 set -e
@@ -38,7 +38,7 @@ truncate -s 16M /run/image && mkfs.ext4 -q /run/image && mount -o loop /run/imag
 
 
 def run(*argv: str, given: str = "") -> str:
-    """Run a tool and return what it printed. Raises `RuntimeError` with what it complained about."""
+    """Run a tool and return its output. Raises `RuntimeError` with its stderr if it fails."""
     done = subprocess.run(argv, input=given, capture_output=True, text=True, check=False)
     if done.returncode:
         raise RuntimeError(f"{' '.join(argv)}: {done.stderr.strip() or done.returncode}")
@@ -46,12 +46,12 @@ def run(*argv: str, given: str = "") -> str:
 
 
 def missing_packages() -> list[str]:
-    """Debian packages of the tools that are not there."""
+    """Return the Debian packages of the missing tools."""
     return sorted({package for tool, package in PACKAGES.items() if shutil.which(tool) is None})
 
 
 def install() -> None:
-    """Install what is missing, if this is root on a Debian machine."""
+    """Install the missing tools, if running as root on Debian."""
     packages = missing_packages()
     if not packages or os.geteuid() != 0 or shutil.which("apt-get") is None:
         return
@@ -67,19 +67,19 @@ def install() -> None:
 
 
 def obstacle() -> str | None:
-    """Why chaos cannot run here, in one line, or None."""
+    """Return a one-line reason why the chaos tests cannot run here, or None."""
     if os.geteuid() != 0:
         return "chaos needs root, for namespaces, loop devices and strace"
     packages = missing_packages()
     if packages:
         return f"chaos needs the packages {', '.join(packages)}"
     try:
-        run(*WORLD, "sh", "-c", _TRIAL)
+        run(*SANDBOX, "sh", "-c", _TRIAL)
     except RuntimeError as error:
-        return f"chaos cannot build its world here: {' '.join(str(error).split()[-20:])}"
+        return f"chaos cannot create its sandbox here: {' '.join(str(error).split()[-20:])}"
     return None
 
 
-def in_world(argv: Sequence[str]) -> list[str]:
-    """The command line that runs `argv` in a new world. The shell collects orphans, as the first process must."""
-    return [*WORLD, "sh", "-c", '"$@"; exit $?', "sh", *argv]
+def in_sandbox(argv: Sequence[str]) -> list[str]:
+    """Return the command that runs `argv` in a new sandbox. The shell is PID 1, and reaps orphans."""
+    return [*SANDBOX, "sh", "-c", '"$@"; exit $?', "sh", *argv]

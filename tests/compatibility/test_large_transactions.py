@@ -33,7 +33,7 @@ async def leased(node):
 
 
 @pytest.mark.parametrize(("verb", "count", "stride"), [("nacks", 101, 1), ("nacks", 420, 1), ("acks", 790, 2)])
-async def test_transaction_settles_many_receipts_that_lie_close_together(node, verb, count, stride):
+async def test_transaction_settles_many_receipts_with_nearby_ids(node, verb, count, stride):
     receipts = await lease(node, count * stride)
     assert (await settle(node, **{verb: receipts[::stride]})).status == 200
     assert await leased(node) == len(receipts) - count
@@ -43,7 +43,7 @@ async def test_transaction_settles_many_receipts_that_lie_close_together(node, v
     ("nacks", "acks", "limit"),
     [(450, 0, TRANSACTION_NACKS_MAX), (0, 850, TRANSACTION_CLAIMS_MAX), (300, 400, TRANSACTION_NACKS_MAX)],
 )
-async def test_transaction_that_would_hold_the_shard_too_long_does_nothing(node, nacks, acks, limit):
+async def test_transaction_that_would_block_the_shard_too_long_does_nothing(node, nacks, acks, limit):
     receipts = await lease(node, nacks + 2 * acks)
     steps = {"nacks": receipts[:nacks], "acks": receipts[nacks::2]}
     refused = await settle(node, **{verb: each for verb, each in steps.items() if each})

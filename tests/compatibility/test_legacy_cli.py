@@ -1,4 +1,4 @@
-"""Command lines and settings of 4dba0a8 do what they did, and help does not show them."""
+"""The command lines and settings of 4dba0a8 still work, and help does not show them."""
 
 from __future__ import annotations
 

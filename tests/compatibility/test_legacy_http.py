@@ -26,7 +26,7 @@ async def receive_with_filter(node, value):
     return await ask(node, "POST", "/v1/queues/jobs/receive", {"filter": {"colour": [str(value)]}})
 
 
-async def test_unsifted_counts_what_unindexed_does_and_people_see_the_reason_once(node, trimaran):
+async def test_legacy_unsifted_equals_unindexed_and_the_reason_is_shown_once(node, trimaran):
     await receive_with_filter(node, "red")
     await trimaran("send", "jobs", "x")
     (only,) = (await ask(node, "GET", "/v1/queues/jobs"))["filters"]

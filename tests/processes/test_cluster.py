@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.chaos.load import Habits, Load
+from tests.chaos.load import Load, LoadProfile
 from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 
@@ -62,7 +62,7 @@ async def test_failover_under_load_fails_no_request_on_other_nodes(cluster: Clus
 
 
 async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:
-    load = Load(cluster, list(cluster.nodes), Habits(lease_ms=3000))
+    load = Load(cluster, list(cluster.nodes), LoadProfile(lease_ms=3000))
     load.start()
     await progress(load, 500)
     for node in cluster.nodes.values():
@@ -78,7 +78,7 @@ async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:
 async def test_paused_leader_resumes_safely_after_its_leases_expire(cluster: Cluster) -> None:
     leader = await cluster.leader()
     others = [name for name in cluster.nodes if name != leader]
-    load = Load(cluster, others, Habits(lease_ms=2000))
+    load = Load(cluster, others, LoadProfile(lease_ms=2000))
     load.start()
     await progress(load, 300)
     cluster.nodes[leader].signal(signal.SIGSTOP)

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.chaos.load import Habits, Load
+from tests.chaos.load import Load, LoadProfile
 from tests.cluster.network.certs import Authority
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
 from trimaran.cli.main import run
@@ -98,7 +98,7 @@ async def test_tls_new_member_needs_a_certificate(cluster: TlsCluster) -> None:
 
 async def test_tls_certificates_and_ca_rotate_without_downtime(cluster: TlsCluster, tmp_path: Path) -> None:
     old, new = cluster.authority, Authority(tmp_path / "new")
-    load = Load(cluster, list(cluster.nodes), Habits(producers=2, consumers=2))
+    load = Load(cluster, list(cluster.nodes), LoadProfile(producers=2, consumers=2))
     load.start()
     places = {name: tmp_path / "certs" / name for name in cluster.nodes}
     believed = [authority.directory.joinpath("ca.crt").read_bytes() for authority in (old, new)]
@@ -214,7 +214,7 @@ async def undisturbed_load(cluster: TlsCluster) -> AsyncIterator[str]:
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
     leader = await cluster.leader()
     term = (await cluster.ok(leader, "GET", "/v1/cluster"))["shards"][0]["term"]
-    load = Load(cluster, list(cluster.nodes), Habits(producers=2, consumers=2))
+    load = Load(cluster, list(cluster.nodes), LoadProfile(producers=2, consumers=2))
     load.start()
     await progress(load, 200)
     yield leader

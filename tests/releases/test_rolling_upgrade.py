@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.chaos.fleet import never_said
-from tests.chaos.load import Habits, Load
+from tests.chaos.fleet import forbidden_events
+from tests.chaos.load import Load, LoadProfile
 from tests.cli.test_local import first_port
 from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
@@ -29,7 +29,7 @@ pytestmark = [
     ),
 ]
 
-HABITS = Habits(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
+HABITS = LoadProfile(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
 HOLD_SNAPSHOT = """
 import os
 from trimaran.storage.database.snapshot_install import DiskSnapshotInstaller
@@ -76,7 +76,7 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
         assert {answer.split()[0] for answer in load.history.answers} == {"send", "receive", "ack"}
         assert (await cluster.counts(first, "ballast"))["ready"] == BALLAST
         await check_replicas(cluster)
-        assert [defect for node in cluster.nodes.values() for defect in never_said(node.log.read_text())] == []
+        assert [defect for node in cluster.nodes.values() for defect in forbidden_events(node.log.read_text())] == []
 
         await check_old_release_refuses_the_store(cluster, follower, old)
         await check_empty_old_node_is_refused(cluster, follower, old)

@@ -1,8 +1,9 @@
-"""Python runs this at the start of every process of a node: from then on its wall clock is wrong by what a file says.
-Where a rule is to be broken (`tests.chaos.broken`), it is broken here.
+"""Offsets the wall clock by the value in a file. Python imports this at the start of every node process.
 
-libfaketime would do it for any program, but with it (0.9.10) threads of CPython hang for seconds: it gets timed waits
-on the monotonic clock wrong. Nothing but Python reads a wall clock in a node.
+It also applies the deliberate bug, if one is selected (`tests.chaos.broken`).
+
+libfaketime would work for any program, but version 0.9.10 mishandles timed waits on the monotonic clock, so CPython
+threads hang for seconds. In a node, only Python code reads the wall clock.
 """
 
 import os
