@@ -63,7 +63,9 @@ async def test_soak_backlog_grows_and_shrinks_and_detects_a_foreign_message(
         ("files after each cycle", [3], {"file_bytes": 3e9}),
     ],
 )
-def test_soak_detects_growth_in_latency_memory_and_disk_use(finding: str, places: list[int], change: dict[str, Any]) -> None:
+def test_soak_detects_growth_in_latency_memory_and_disk_use(
+    finding: str, places: list[int], change: dict[str, Any]
+) -> None:
     samples = [Sample(cycle, size, size, [100e6], [0.01]) for cycle in range(3) for size in (6 << 30, 0)]
     for place in places:
         samples[place] = samples[place]._replace(**change)
