@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -24,7 +25,7 @@ from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import KEY_ID
 from trimaran.storage.roles import PATTERN as NAME_PATTERN
 
-DESCRIPTION = web.AppKey[Callable[[], msgspec.Raw]]("description")
+DESCRIPTION = web.AppKey("description", partial[msgspec.Raw])
 """Returns the encoded document. The first call is slow."""
 _NUMBER = {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}
 _QUEUE, _CLIENT_ID = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
