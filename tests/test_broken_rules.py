@@ -1,6 +1,6 @@
-"""Every switch that breaks a rule still breaks something: what it puts in a place is called as what was there.
+"""Every deliberate bug still patches an existing name, with a replacement whose signature matches the original.
 
-A name that is gone would leave the rule whole, and a call that no longer fits would be noticed for the wrong reason.
+Patching a name that no longer exists would inject no bug, and a mismatched call would fail for the wrong reason.
 """
 
 from __future__ import annotations
