@@ -40,9 +40,9 @@ class SwitchBySnapshot(SwitchRelease):
     async def inject(self) -> str:
         description = await super().inject()
         self._installs = self._count_installs()
-        asked = self.rng.choice([name for name in self.names if name not in self.hit])
-        await force_snapshot(self.fleet, asked, "ballast")
-        await self.fleet.call(asked, "DELETE", "/v1/queues/ballast")
+        other = self.rng.choice([name for name in self.names if name not in self.hit])
+        await force_snapshot(self.fleet, other, "ballast")
+        await self.fleet.call(other, "DELETE", "/v1/queues/ballast")
         return description
 
     async def await_repair(self) -> str:
@@ -72,10 +72,10 @@ async def finish_upgrade(fleet: Fleet) -> None:
             await fleet.ready(name)
 
     async def is_finished() -> bool:
-        status, answer = await fleet.call(
+        status, response = await fleet.call(
             fleet.rng.choice(fleet.serving), "PUT", "/v1/cluster/level", {"level": LEVEL_MAX}
         )
-        assert status in (0, 200, 409, 503), f"finishing the upgrade: {status} {answer}"
+        assert status in (0, 200, 409, 503), f"finishing the upgrade: {status} {response}"
         return status == 200
 
     await eventually(is_finished, "the upgrade is finished", RECOVERY_S)

@@ -198,9 +198,9 @@ class Fleet(Cluster):
 
     async def _change(self, what: str, method: str, name: str, document: dict[str, str] | None) -> None:
         async def is_done() -> bool:
-            asked = self.rng.choice(self.serving)
-            status, answer = await self.call(asked, method, f"/v1/cluster/members/{name}", document)
-            assert status in (0, 200, 201, 202, 204, 503), f"{what}: {status} {answer}"
+            node_name = self.rng.choice(self.serving)
+            status, response = await self.call(node_name, method, f"/v1/cluster/members/{name}", document)
+            assert status in (0, 200, 201, 202, 204, 503), f"{what}: {status} {response}"
             return 200 <= status < 300
 
         await eventually(is_done, what, RECOVERY_S)
@@ -247,8 +247,8 @@ class Fleet(Cluster):
     async def leader_now(self) -> str:
         """Return the leader that most nodes report, or a random node if none reports one."""
         answers = await asyncio.gather(*(self.call(name, "GET", "/v1/cluster") for name in self.nodes))
-        told = [self.shard_of(answer).get("leader") for answer in answers]
-        known = [name for name in told if name in self.nodes]
+        reported = [self.shard_of(response).get("leader") for response in answers]
+        known = [name for name in reported if name in self.nodes]
         return max(set(known), key=known.count) if known else self.rng.choice(list(self.nodes))
 
     async def recovered(self) -> None:
@@ -259,16 +259,18 @@ class Fleet(Cluster):
 
         async def trouble(name: str) -> str:
             """Return why the node has not recovered yet, or "" if it has."""
-            status, answer = await self.call(name, "PUT", "/v1/queues/probe", {})
+            status, response = await self.call(name, "PUT", "/v1/queues/probe", {})
             if status in (200, 201):
-                status, answer = await self.call(name, "GET", "/readyz?verbose=1")
+                status, response = await self.call(name, "GET", "/readyz?verbose=1")
             if status != 200:
-                return f"responds with {status} {answer}"
-            status, answer = await self.call(name, "GET", "/v1/cluster")
-            unreached = [node["name"] for node in answer["nodes"] if not node["reachable"]] if status == 200 else ["it"]
+                return f"responds with {status} {response}"
+            status, response = await self.call(name, "GET", "/v1/cluster")
+            unreached = (
+                [node["name"] for node in response["nodes"] if not node["reachable"]] if status == 200 else ["it"]
+            )
             if unreached:
                 return f"does not reach {', '.join(unreached)}"
-            applied = answer["shards"][0]["applied_index"]
+            applied = response["shards"][0]["applied_index"]
             return f"has applied {applied} of {target}" if applied < target else ""
 
         async def serves(name: str) -> str:
@@ -290,9 +292,9 @@ class Fleet(Cluster):
         await eventually(is_long, f"{COMPACTED_ENTRIES} entries are written")
 
     @staticmethod
-    def shard_of(answer: tuple[int, Any]) -> dict[str, Any]:
+    def shard_of(response: tuple[int, Any]) -> dict[str, Any]:
         """Return the shard from a response to `GET /v1/cluster`, or {} if the request failed."""
-        status, document = answer
+        status, document = response
         found: dict[str, Any] = document["shards"][0] if status == 200 else {}
         return found
 
@@ -304,10 +306,10 @@ class Fleet(Cluster):
             found = {}
             for name in self.nodes:
                 status, document = await self.call(name, "GET", "/v1/cluster")
-                told = {node["name"]: node["scrub"] for node in document["nodes"]} if status == 200 else {}
-                if not told.get(name) or told[name]["ailing"] or told[name].get("disagreement"):
+                reported = {node["name"]: node["scrub"] for node in document["nodes"]} if status == 200 else {}
+                if not reported.get(name) or reported[name]["ailing"] or reported[name].get("disagreement"):
                     return None
-                found[name] = told[name]
+                found[name] = reported[name]
             return found
 
         async def is_clean() -> bool:
@@ -354,11 +356,13 @@ def forbidden_events(log: str) -> list[str]:
     found: dict[str, None] = {}
     for line in log.splitlines():
         try:
-            told = json.loads(line)
+            reported = json.loads(line)
         except ValueError:
             if line.startswith(("Traceback", "Fatal Python error")):
                 found[line] = None
             continue
-        if isinstance(told, dict) and told.get("event") in FORBIDDEN_EVENTS:
-            found[f"{told['event']}: {told.get('error') or told.get('cause') or told.get('exception')}"] = None
+        if isinstance(reported, dict) and reported.get("event") in FORBIDDEN_EVENTS:
+            found[
+                f"{reported['event']}: {reported.get('error') or reported.get('cause') or reported.get('exception')}"
+            ] = None
     return list(found)

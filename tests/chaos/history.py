@@ -34,8 +34,8 @@ class Sending:
 
     queue: str
     bodies: list[str]
-    asked_s: float
-    answered_s: float = inf
+    requested_s: float
+    responded_s: float = inf
     message_ids: list[int] | None = None
     group: str = ""
     """The FIFO group of all messages in the batch."""
@@ -53,13 +53,13 @@ class Delivery:
     attempt: int
     body: str
     receipt: str
-    asked_s: float
+    requested_s: float
     received_s: float
     lease_s: float
     end: str = HELD
     action: str = ""
     """The consumer's request, "ack" or "nack". It matters when the outcome is unknown."""
-    end_asked_s: float = inf
+    end_requested_s: float = inf
     end_known_s: float = inf
     delay_s: float = 0.0
     group: str = ""
@@ -70,24 +70,24 @@ class Delivery:
     @property
     def lease_ends_s(self) -> float:
         """The earliest time at which the lease can expire, given that it began after it was requested."""
-        return max(self.asked_s, self.extended_s) + self.lease_s * (1 - SLEW)
+        return max(self.requested_s, self.extended_s) + self.lease_s * (1 - SLEW)
 
     @property
     def held_until_s(self) -> float:
         """Until when no other consumer may hold the message. A nack may release it as soon as it is requested."""
         if self.action == "nack" and self.end in (NACKED, UNKNOWN):
-            return min(self.lease_ends_s, self.end_asked_s)
+            return min(self.lease_ends_s, self.end_requested_s)
         return self.lease_ends_s
 
     @property
     def gone_s(self) -> float:
         """The earliest time at which the message may be gone: when its ack was requested, unless the ack failed."""
-        return self.end_asked_s if self.action == "ack" and self.end in (ACKED, UNKNOWN) else inf
+        return self.end_requested_s if self.action == "ack" and self.end in (ACKED, UNKNOWN) else inf
 
     @property
     def returns_s(self) -> float:
         """The earliest time at which the message can be ready again."""
-        nack_ends_s = self.end_asked_s + self.delay_s * (1 - SLEW)
+        nack_ends_s = self.end_requested_s + self.delay_s * (1 - SLEW)
         if self.end == NACKED:
             return nack_ends_s
         if self.end == UNKNOWN and self.action == "nack":
@@ -105,8 +105,8 @@ class Receiving:
 
     queue: str
     messages_max: int
-    asked_s: float
-    answered_s: float = inf
+    requested_s: float
+    responded_s: float = inf
     deliveries: list[Delivery] = field(default_factory=list)
     is_unsure: bool = False
     """Whether any attempt got no response, or an "unknown" outcome."""
@@ -124,7 +124,7 @@ class Receiving:
         """Whether the response proves that no message was available. An attempt without a response may have taken
         one.
         """
-        return self.answered_s < inf and not (self.deliveries or self.is_unsure or self.is_indexing)
+        return self.responded_s < inf and not (self.deliveries or self.is_unsure or self.is_indexing)
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +199,7 @@ class History:
 
 def check(history: History, *, drained: bool) -> Findings:
     """Check all invariants. `drained` means that every queue was emptied, so a message never delivered was lost."""
-    violations = [f"answer: {times} times {told}" for told, times in sorted(Counter(history.surprises).items())]
+    violations = [f"answer: {times} times {text}" for text, times in sorted(Counter(history.surprises).items())]
     for count in history.counts:
         if not count.lowest <= count.counted <= count.highest:
             violations.append(
@@ -219,7 +219,7 @@ def check(history: History, *, drained: bool) -> Findings:
 
 def _check_queue(sendings: list[Sending], receivings: list[Receiving], found: Findings, *, drained: bool) -> None:
     attempted = {body for sending in sendings for body in sending.bodies}
-    kept = {body for sending in sendings if sending.message_ids is not None for body in sending.bodies}
+    confirmed = {body for sending in sendings if sending.message_ids is not None for body in sending.bodies}
     messages: dict[int, list[Delivery]] = defaultdict(list)
     for receiving in receivings:
         for delivery in receiving.deliveries:
@@ -227,7 +227,7 @@ def _check_queue(sendings: list[Sending], receivings: list[Receiving], found: Fi
     seen = {delivery.body for deliveries in messages.values() for delivery in deliveries}
 
     found.messages += len(attempted)
-    lost = kept - seen if drained else set()
+    lost = confirmed - seen if drained else set()
     found.lost += len(lost)
     _report(found, "lost", "was kept and never delivered", lost)
     unexpected = seen - attempted
@@ -274,7 +274,7 @@ def _check_identities(sendings: list[Sending], messages: dict[int, list[Delivery
     for body, numbers in ids.items():
         for number in numbers:
             bodies[number].add(body)
-    _report(found, "mixed", "shares its id with another", (number for number, told in bodies.items() if len(told) > 1))
+    _report(found, "mixed", "shares its id with another", (number for number, each in bodies.items() if len(each) > 1))
 
 
 def _check_message(deliveries: list[Delivery], found: Findings) -> int:
@@ -335,23 +335,23 @@ def _check_unseen(
     Return the number of unseen deliveries without such a receive.
     """
     unexplained = 0
-    asked_s = {body: sending.asked_s for sending in sendings for body in sending.bodies}
+    requested_s = {body: sending.requested_s for sending in sendings for body in sending.bodies}
     unsure_s = {
-        kind: sorted(each.asked_s for each in receivings if each.is_unsure and each.wants(kind))
+        kind: sorted(each.requested_s for each in receivings if each.is_unsure and each.wants(kind))
         for kind in {"", *kinds.values()}
     }
     for deliveries in messages.values():
         body, attempt = deliveries[0].body, 0
-        ready_s = asked_s.get(body, -inf)
+        ready_s = requested_s.get(body, -inf)
         for delivery in deliveries:
             unseen, leased_s = delivery.attempt - attempt - 1, delivery.lease_s * (1 - SLEW)
-            asked = bisect_right(unsure_s[kinds.get(body, "")], delivery.received_s - leased_s)
+            lost_receives = bisect_right(unsure_s[kinds.get(body, "")], delivery.received_s - leased_s)
             if unseen > 0 and delivery.received_s < ready_s + unseen * leased_s:
                 found.violations.append(f"a lease that nobody saw ended early: {_describe(delivery)}")
-            elif unseen > asked:
-                unexplained += unseen - asked
+            elif unseen > lost_receives:
+                unexplained += unseen - lost_receives
                 found.violations.append(
-                    f"unexplained: {_describe(delivery)}, {unseen} of them by {asked} lost receives"
+                    f"unexplained: {_describe(delivery)}, {unseen} of them by {lost_receives} lost receives"
                 )
             attempt, ready_s = delivery.attempt, delivery.returns_s
     found.unexplained += unexplained
@@ -365,10 +365,12 @@ def _violate(found: Findings, name: str, earlier: Delivery, later: Delivery) -> 
 
 def _describe(delivery: Delivery) -> str:
     text = (
-        f"{delivery.queue}/{delivery.message_id} attempt {delivery.attempt}, asked {delivery.asked_s:.3f}, "
+        f"{delivery.queue}/{delivery.message_id} attempt {delivery.attempt}, asked {delivery.requested_s:.3f}, "
         f"received {delivery.received_s:.3f}, leased for {delivery.lease_s:g} s, {delivery.end}"
     )
-    return text if delivery.end_asked_s == inf else f"{text} ({delivery.action} asked {delivery.end_asked_s:.3f})"
+    return (
+        text if delivery.end_requested_s == inf else f"{text} ({delivery.action} asked {delivery.end_requested_s:.3f})"
+    )
 
 
 def _check_order_of_sends(sendings: list[Sending], found: Findings) -> None:
@@ -378,7 +380,7 @@ def _check_order_of_sends(sendings: list[Sending], found: Findings) -> None:
         first = sending.message_ids[0]  # type: ignore[index]
         if sending.message_ids != list(range(first, first + len(sending.bodies))):
             found.violations.append(f"order: a batch got the ids {sending.message_ids}")
-    spans = [(each.asked_s, each.answered_s, each.message_ids[0], each.message_ids[-1]) for each in known]  # type: ignore[index]
+    spans = [(each.requested_s, each.responded_s, each.message_ids[0], each.message_ids[-1]) for each in known]  # type: ignore[index]
     _check_order(spans, "sent", found)
 
 
@@ -413,7 +415,7 @@ def _check_order_of_receives(kinds: dict[str, str], receivings: list[Receiving],
             if new:
                 lowest = min((each.message_id for each in new if kinds.get(each.body, "") == kind), default=ID_END)
                 highest = max(each.message_id for each in new) if receiving.wants(kind) else -1
-                spans.append((receiving.asked_s, receiving.answered_s, lowest, highest))
+                spans.append((receiving.requested_s, receiving.responded_s, lowest, highest))
         _check_order(spans, "received", found)
 
 
@@ -428,23 +430,23 @@ def _check_empty_receives(
 
     A message that was confirmed before the receive began, and first delivered after it ended, was available throughout.
     """
-    kept_s = {number: each.answered_s for each in sendings for number in each.message_ids or ()}
+    confirmed_s = {number: each.responded_s for each in sendings for number in each.message_ids or ()}
     waits: dict[str, list[tuple[float, float, int]]] = defaultdict(list)
     for number, deliveries in messages.items():
         first = min(deliveries, key=lambda delivery: delivery.attempt)
-        if first.attempt == 1 and number in kept_s:
-            waits[kinds.get(first.body, "")].append((kept_s[number], first.asked_s, number))
+        if first.attempt == 1 and number in confirmed_s:
+            waits[kinds.get(first.body, "")].append((confirmed_s[number], first.requested_s, number))
     empty = [receiving for receiving in receivings if receiving.proves_empty]
     for kind, there in sorted(waits.items()):
         there.sort()
         begins = [begin_s for begin_s, _, _ in there]
         longest = list(accumulate(there, _longer))
         for receiving in empty:
-            position = bisect_right(begins, receiving.asked_s)
-            if position and receiving.wants(kind) and longest[position - 1][1] > receiving.answered_s:
+            position = bisect_right(begins, receiving.requested_s)
+            if position and receiving.wants(kind) and longest[position - 1][1] > receiving.responded_s:
                 since_s, until_s, number = longest[position - 1]
                 found.violations.append(
-                    f"passed over: nothing was there at {receiving.asked_s:.3f} to {receiving.answered_s:.3f}, "
+                    f"passed over: nothing was there at {receiving.requested_s:.3f} to {receiving.responded_s:.3f}, "
                     f"but {number} was, from {since_s:.3f} to {until_s:.3f}"
                 )
 
@@ -472,7 +474,7 @@ def _check_order(spans: list[tuple[float, float, int, int]], what: str, found: F
 
 def _check_delays(sendings: list[Sending], messages: dict[int, list[Delivery]], found: Findings) -> None:
     """Check that no message is delivered before its send delay has passed."""
-    due_s = {body: each.asked_s + each.delay_s * (1 - SLEW) for each in sendings for body in each.bodies}
+    due_s = {body: each.requested_s + each.delay_s * (1 - SLEW) for each in sendings for body in each.bodies}
     for deliveries in messages.values():
         first = deliveries[0]
         if first.received_s < due_s.get(first.body, -inf):

@@ -74,9 +74,9 @@ class LoadProfile:
 class _Request:
     """A request: the times of its first attempt and last response, and the response with its outcome, if any."""
 
-    asked_s: float
-    answered_s: float = 0.0
-    answer: Any = None
+    requested_s: float
+    responded_s: float = 0.0
+    response: Any = None
     is_unsure: bool = False
 
 
@@ -148,25 +148,25 @@ class Load:
 
     async def _request(self, what: str, rng: random.Random, path: str, document: Any) -> _Request:
         """Retry a request on random nodes with one idempotency key, until its outcome is known or it times out."""
-        asked = _Request(time.monotonic())
+        request = _Request(time.monotonic())
         key, tries = str(uuid.UUID(int=rng.getrandbits(128), version=4)), 0
-        while asked.answer is None and time.monotonic() < asked.asked_s + self.profile.retry_timeout_s:
+        while request.response is None and time.monotonic() < request.requested_s + self.profile.retry_timeout_s:
             name = rng.choice(self.names)
-            status, answer = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
-            asked.answered_s = time.monotonic()
-            outcome = answer.get("outcome", "") if isinstance(answer, dict) else "unknown"
+            status, response = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
+            request.responded_s = time.monotonic()
+            outcome = response.get("outcome", "") if isinstance(response, dict) else "unknown"
             self.history.answers[f"{what} {status} {outcome}".rstrip()] += 1
             if 200 <= status < 300:
-                asked.answer = answer
+                request.response = response
             elif status in (0, 503, 507):
-                asked.is_unsure |= outcome == "unknown"
+                request.is_unsure |= outcome == "unknown"
                 tries += 1
                 for _ in range(min(tries, RETRY_POLLS_MAX)):
                     await asyncio.sleep(POLL_S)
             else:
-                self.history.surprises.append(f"{what}: {status} {answer}")
+                self.history.surprises.append(f"{what}: {status} {response}")
                 break
-        return asked
+        return request
 
     async def _produce(self, client: str) -> None:
         profile, rng, count = self.profile, random.Random(f"{self.seed}/{client}"), 0
@@ -193,10 +193,10 @@ class Load:
             ]
             document = {"messages": messages}
             path = f"/v1/queues/{sending.queue}/messages"
-            asked = await self._request("send", rng, path, document)
-            if asked.answer is not None:
-                sending.answered_s = asked.answered_s
-                sending.message_ids = [message["message_id"] for message in asked.answer["messages"]]
+            request = await self._request("send", rng, path, document)
+            if request.response is not None:
+                sending.responded_s = request.responded_s
+                sending.message_ids = [message["message_id"] for message in request.response["messages"]]
             if profile.pause_s:
                 await self._pause(rng.expovariate(1 / profile.pause_s))
 
@@ -214,13 +214,13 @@ class Load:
             self.history.receivings.append(receiving)
             filter_, receiving.wanted = self._filter(rng, receiving.queue)
             path = f"/v1/queues/{receiving.queue}/receive"
-            asked = await self._request("receive", rng, path, params | ({"filter": filter_} if filter_ else {}))
-            receiving.asked_s, receiving.is_unsure = asked.asked_s, asked.is_unsure
-            if asked.answer is None:
+            request = await self._request("receive", rng, path, params | ({"filter": filter_} if filter_ else {}))
+            receiving.requested_s, receiving.is_unsure = request.requested_s, request.is_unsure
+            if request.response is None:
                 continue
-            receiving.answered_s = asked.answered_s
-            receiving.deliveries = [self._seen(receiving, message) for message in asked.answer["messages"]]
-            receiving.is_indexing = asked.answer.get("indexing", False)
+            receiving.responded_s = request.responded_s
+            receiving.deliveries = [self._seen(receiving, message) for message in request.response["messages"]]
+            receiving.is_indexing = request.response.get("indexing", False)
             if receiving.deliveries:
                 await self._settle(rng, receiving.queue, receiving.deliveries)
 
@@ -245,8 +245,8 @@ class Load:
             message["attempt"],
             body.rstrip("x"),
             message["receipt"],
-            receiving.asked_s,
-            receiving.answered_s,
+            receiving.requested_s,
+            receiving.responded_s,
             self.profile.lease_ms / 1000,
             group=message.get("group", ""),
             kind=message["attributes"].get("kind", ""),
@@ -267,20 +267,28 @@ class Load:
             held = await self._extend(rng, queue, held)
         elif profile.work_s:
             await self._pause(rng.expovariate(1 / profile.work_s))
-        asked, results = await self._send_receipts(rng, queue, what, held, delay)
+        request, results = await self._send_receipts(rng, queue, what, held, delay)
         for delivery, delivery.end in zip(held, results, strict=True):
-            delivery.action, delivery.end_asked_s, delivery.end_known_s = what, asked.asked_s, asked.answered_s
+            delivery.action, delivery.end_requested_s, delivery.end_known_s = (
+                what,
+                request.requested_s,
+                request.responded_s,
+            )
             delivery.delay_s = delay.get("delay_ms", 0) / 1000
 
     async def _extend(self, rng: random.Random, queue: str, held: list[Delivery]) -> list[Delivery]:
         """Extend the leases and wait past their original expiry. Return the deliveries that are still held."""
         await self._pause(held[0].lease_s / 2)
-        asked, results = await self._send_receipts(rng, queue, "extend", held, {"lease_ms": self.profile.lease_ms})
+        request, results = await self._send_receipts(rng, queue, "extend", held, {"lease_ms": self.profile.lease_ms})
         for delivery, result in zip(held, results, strict=True):
             if result == STALE:
-                delivery.end, delivery.end_asked_s, delivery.end_known_s = STALE, asked.asked_s, asked.answered_s
+                delivery.end, delivery.end_requested_s, delivery.end_known_s = (
+                    STALE,
+                    request.requested_s,
+                    request.responded_s,
+                )
             elif result == "extended":
-                delivery.extended_s = asked.asked_s
+                delivery.extended_s = request.requested_s
         await self._pause(held[0].lease_s * rng.uniform(0.6, 0.8))
         return [delivery for delivery in held if delivery.end != STALE]
 
@@ -291,6 +299,8 @@ class Load:
         if not held:
             return _Request(time.monotonic()), []
         receipts = [delivery.receipt for delivery in held]
-        asked = await self._request(what, rng, f"/v1/queues/{queue}/{what}", {"receipts": receipts} | params)
-        results = [result["status"] for result in asked.answer["results"]] if asked.answer else [UNKNOWN] * len(held)
-        return asked, results
+        request = await self._request(what, rng, f"/v1/queues/{queue}/{what}", {"receipts": receipts} | params)
+        results = (
+            [result["status"] for result in request.response["results"]] if request.response else [UNKNOWN] * len(held)
+        )
+        return request, results

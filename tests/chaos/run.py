@@ -232,10 +232,10 @@ class Run:
             await asyncio.sleep(POLL_S)
 
     def _first_writes(self, history: History) -> None:
-        known = sorted((s.answered_s, s.asked_s) for s in history.sendings if s.message_ids is not None)
+        known = sorted((s.responded_s, s.requested_s) for s in history.sendings if s.message_ids is not None)
         for episode in self.episodes:
             keeps = all(FAULTS[kind].keeps_majority for kind in episode.kinds)
-            later = [answered_s for answered_s, asked_s in known if asked_s >= episode.begun_s]
+            later = [responded_s for responded_s, requested_s in known if requested_s >= episode.begun_s]
             if keeps and later:
                 episode.first_write_s = later[0] - episode.begun_s
             episode.begun_s -= self.began_s
@@ -248,7 +248,7 @@ class Run:
 
         async def told() -> dict[str, str] | None:
             answers = {name: await fleet.call(name, "GET", "/v1/cluster/digest") for name in fleet.nodes}
-            shards = {name: answer["shards"][0] for name, (status, answer) in answers.items() if status == 200}
+            shards = {name: response["shards"][0] for name, (status, response) in answers.items() if status == 200}
             if len(shards) < len(fleet.nodes) or len({shard["applied_index"] for shard in shards.values()}) > 1:
                 return None
             return {name: shard["digest"] for name, shard in shards.items()}

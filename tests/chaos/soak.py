@@ -87,14 +87,14 @@ class Soak:
     async def _without_elections(self) -> AsyncIterator[None]:
         """Record a problem if any node so much as requests pre-votes while the block runs."""
         terms = await self._terms()
-        heard = {node.log: node.log.stat().st_size for node in self._cluster.nodes.values()}
+        log_sizes = {node.log: node.log.stat().st_size for node in self._cluster.nodes.values()}
         yield
         if (now := await self._terms()) != terms:
             self.soaked.troubles.append(f"terms were {terms} and are {now}")
-        for log, size in heard.items():
-            said = log.read_bytes()[size:].decode(errors="replace").splitlines()
-            asked = [line for line in said if any(step in line for step in ELECTION_STEPS.values())]
-            self.soaked.troubles += [f"{log.stem}: {line}" for line in asked]
+        for log, size in log_sizes.items():
+            lines = log.read_bytes()[size:].decode(errors="replace").splitlines()
+            elections = [line for line in lines if any(step in line for step in ELECTION_STEPS.values())]
+            self.soaked.troubles += [f"{log.stem}: {line}" for line in elections]
 
     async def _round(self, batch: int, messages: int) -> None:
         urls = [node.url for node in self._cluster.nodes.values()]
@@ -121,7 +121,9 @@ class Soak:
     async def _terms(self) -> dict[str, int]:
         """Return each node's term, or 0 for a node that does not respond."""
         answers = {name: await self._cluster.call(name, "GET", "/v1/cluster") for name in self._cluster.nodes}
-        return {name: told["shards"][0]["term"] if status == 200 else 0 for name, (status, told) in answers.items()}
+        return {
+            name: document["shards"][0]["term"] if status == 200 else 0 for name, (status, document) in answers.items()
+        }
 
     def _memory_mib(self) -> float:
         pids = [

@@ -38,7 +38,7 @@ def given(
 
 def received(*deliveries: Delivery, unsure: bool = False) -> Receiving:
     first = deliveries[0]
-    return Receiving("q", 10, first.asked_s, first.received_s, list(deliveries), unsure)
+    return Receiving("q", 10, first.requested_s, first.received_s, list(deliveries), unsure)
 
 
 def unanswered(at_s: float) -> Receiving:
@@ -73,7 +73,7 @@ def test_valid_history_has_no_violations() -> None:
         (given(1, "a", 1, end=UNKNOWN), 11.0, "ack unanswered"),
         (given(1, "a", 1, end=NACKED, action="nack"), 1.2, "nacked"),
         (given(1, "a", 1, end=UNKNOWN, action="nack"), 1.2, "nack unanswered"),
-        (replace(given(1, "a", 1, end=STALE), end_asked_s=12.0, end_known_s=12.1), 11.0, "lease expired"),
+        (replace(given(1, "a", 1, end=STALE), end_requested_s=12.0, end_known_s=12.1), 11.0, "lease expired"),
     ],
 )
 def test_redelivery_is_attributed_to_its_cause(earlier: Delivery, later_s: float, cause: str) -> None:

@@ -7,10 +7,10 @@ from benchmarks.holds.watch import Watched
 
 
 async def attack(node: Watched) -> None:
-    await node.ok("n1", "PUT", "/v1/queues/rehearsed", {})
-    await node.ok("n1", "PUT", "/v1/topics/rehearsed", {})
+    await node.ok("n1", "PUT", "/v1/queues/dry-run", {})
+    await node.ok("n1", "PUT", "/v1/topics/dry-run", {})
     for number in range(20):
-        wanted = {"queue": "rehearsed", "filter": filter_of(number), "filter_on": "body"}
-        await node.ok("n1", "PUT", f"/v1/topics/rehearsed/subscriptions/s{number}", wanted)
+        wanted = {"queue": "dry-run", "filter": filter_of(number), "filter_on": "body"}
+        await node.ok("n1", "PUT", f"/v1/topics/dry-run/subscriptions/s{number}", wanted)
     messages = {"messages": [{"body": text(85_800)}] * 10}
-    await node.ok("n1", "POST", "/v1/topics/rehearsed/messages?dry_run=true", messages)
+    await node.ok("n1", "POST", "/v1/topics/dry-run/messages?dry_run=true", messages)
