@@ -43,7 +43,7 @@ MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
 class MemberIn(RequestBody):
     """The address at which the other nodes reach a member."""
 
-    address: Annotated[str, describe("HOST:PORT of its raft port")]
+    address: Annotated[str, describe("HOST:PORT of its Raft port.")]
 
 
 class MemberOut(msgspec.Struct):

@@ -15,11 +15,11 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_options import OptionsIn, OptionsOut, Priority, Reservation, options_out
+from trimaran.api.native.message_options import Delay, OptionsIn, OptionsOut, Priority, options_out
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.fields import nesting, without_escapes
-from trimaran.storage.limits import BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, HOLD_MS_MAX, PROPERTIES_BYTES_MAX
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.properties import (
     TYPE,
@@ -91,9 +91,9 @@ class PackedMessageIn(OptionsIn):
 
 
 class _Change(RequestBody):
-    delay_ms: Reservation | UnsetType = UNSET
+    delay_ms: Delay | UnsetType = UNSET
     at: Time | UnsetType = UNSET
-    ttl_ms: Reservation | UnsetType = UNSET
+    ttl_ms: Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)] | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
 
 

@@ -26,19 +26,21 @@ from trimaran.storage.limits import (
 from trimaran.storage.operations.receive import MessageMetadata
 from trimaran.storage.options import Options, Run
 
-Reservation = Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)]
-TimeToLive = Annotated[int, msgspec.Meta(ge=1, le=HOLD_MS_MAX)]
-Priority = Annotated[int, msgspec.Meta(ge=0, le=PRIORITY_MAX)]
-Group = Annotated[str, text(GROUP_BYTES_MAX)]
-Key = Annotated[str, text(KEY_BYTES_MAX)]
-DedupId = Annotated[str, text(DEDUP_BYTES_MAX)]
+Delay = Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX, description="The delay before delivery.")]
+TimeToLive = Annotated[
+    int, msgspec.Meta(ge=1, le=HOLD_MS_MAX, description="The message's lifetime, in place of the queue's retention_ms.")
+]
+Priority = Annotated[int, msgspec.Meta(ge=0, le=PRIORITY_MAX, description="Higher priorities are delivered first.")]
+Group = Annotated[str, text(GROUP_BYTES_MAX, "The message group, for ordering, fairness and per-group limits.")]
+Key = Annotated[str, text(KEY_BYTES_MAX, "An application-defined key by which the message can be found.")]
+DedupId = Annotated[str, text(DEDUP_BYTES_MAX, "Identifies duplicates within the deduplication window.")]
 Producer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the sender.")]
 
 
 class OptionsIn(RequestBody):
     """Options of a message to send. `at` is an RFC 3339 time, and an alternative to `delay_ms`."""
 
-    delay_ms: Reservation | UnsetType = UNSET
+    delay_ms: Delay | UnsetType = UNSET
     at: Time | UnsetType = UNSET
     ttl_ms: TimeToLive | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET

@@ -19,8 +19,14 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END
 from trimaran.storage.operations.settle import Claim, Settled
 from trimaran.storage.settings import LIMITS
 
-Lease = Annotated[int, msgspec.Meta(ge=LIMITS["lease_ms"][0], le=LIMITS["lease_ms"][1])]
-Receipts = Annotated[list[str], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES_MAX)]
+Lease = Annotated[
+    int,
+    msgspec.Meta(ge=LIMITS["lease_ms"][0], le=LIMITS["lease_ms"][1], description="The length of the lease, from now."),
+]
+Receipts = Annotated[
+    list[str],
+    msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES_MAX, description="Receipts that a receive returned."),
+]
 
 _RECEIPT_VERSION = 1
 _RECEIPT = re.compile(rf"{_RECEIPT_VERSION}[0-9a-f]{{16}}[1-9a-f][0-9a-f]{{0,15}}", re.ASCII)

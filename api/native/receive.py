@@ -31,13 +31,13 @@ from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.receive import Receive, Received
 
-Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, least=0)]
+Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the consumer.", least=0)]
 
 
 class ReceiveIn(RequestBody):
     """A request for messages."""
 
-    max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX)] = 1
+    max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX, description="The maximum number of messages.")] = 1
     wait_ms: (
         Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX, description="Defaults to the queue's wait_ms.")] | UnsetType
     ) = UNSET

@@ -14,7 +14,7 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody, idempotency_key, queue_name, read, respond
-from trimaran.api.native.message_options import Reservation, check_text
+from trimaran.api.native.message_options import Delay, check_text
 from trimaran.api.native.receipts import (
     Lease,
     ParsedReceipts,
@@ -39,7 +39,7 @@ ack.
 CLAIMS_PER_OPERATION = ENTRY_COST_MAX
 """Maximum runs of consecutive receipts in one ack or extend operation, if their ids are close together."""
 
-Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
+Reason = Annotated[str, text(REASON_BYTES_MAX, "Text for the message's history.", least=0)]
 Notes = Annotated[
     dict[str, Annotated[str, text(NOTE_BYTES_MAX, least=0)]],
     describe("Progress reports or results to attach to the messages, by receipt."),
@@ -61,7 +61,7 @@ class NackIn(RequestBody):
     """Messages to nack."""
 
     receipts: Receipts
-    delay_ms: Reservation | UnsetType = UNSET
+    delay_ms: Delay | UnsetType = UNSET
     reason: Reason = ""
     failed: Annotated[bool, describe("If false, the delivery does not count as an attempt.")] = True
     give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False

@@ -85,7 +85,7 @@ CONSISTENCY = in_query(
     "headers report how stale the data may be.",
 )
 AFTER_NAME = in_query("after", {"type": "string"}, "Continue after this name.")
-AFTER_ID = in_query("after", {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX})
-LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": BATCH_MESSAGES_MAX})
+AFTER_ID = in_query("after", {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX}, "Continue after this id.")
+LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": BATCH_MESSAGES_MAX}, "The maximum page size.")
 PAGE = (LIMIT, AFTER_NAME, CONSISTENCY)
 """The parameters of every route that lists resources by name."""

@@ -19,7 +19,7 @@ _CHANGE = {
     "timestamp": _AT,
     "key": _KEY_ID,
     "address": "10.0.0.9",
-    "what": "DELETE /v1/queues/{queue}",
+    "what": "delete queue",
     "on": "orders",
     "status": 204,
     "refusal": "",
