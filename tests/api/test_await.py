@@ -24,15 +24,15 @@ async def client() -> AsyncIterator[AsyncTestClient]:
         yield client
 
 
-def endings(client: AsyncTestClient) -> CompletionWaiters:
+def waiters(client: AsyncTestClient) -> CompletionWaiters:
     leadership = client.node._shard._replica._leadership
     assert leadership is not None
-    return leadership.endings
+    return leadership.completion_waiters
 
 
 async def waiting(client: AsyncTestClient, many: int = 1) -> None:
     async def all_wait() -> bool:
-        return len(endings(client)) == many
+        return len(waiters(client)) == many
 
     await eventually(all_wait, f"{many} wait at the leader")
 
@@ -91,7 +91,7 @@ async def test_await_returns_the_final_state(
         found = await each
         fate = {"fate": found["fate"]["event"]} if "fate" in found else {}
         assert {"message_id": 1} | told == found | fate
-    assert len(endings(client)) == 0
+    assert len(waiters(client)) == 0
 
 
 async def test_await_returns_the_current_state_on_timeout(client: AsyncTestClient) -> None:
