@@ -157,10 +157,10 @@ async def test_failed_sign_ins_are_counted_logged_and_delayed_without_lockout(
     assert not waited
     async with node.http.get("/metrics", headers={"Authorization": basic(ADMIN, SECRET)}) as answer:
         assert 'problem="failed-sign-in"} 6' in await answer.text()
-    said = capsys.readouterr().out
-    assert said.count("sign-ins failed") == 1
-    assert ADMIN in said
-    assert "guess" not in said
+    output = capsys.readouterr().out
+    assert output.count("sign-ins failed") == 1
+    assert ADMIN in output
+    assert "guess" not in output
 
 
 @pytest.mark.parametrize("spoil", [{}, {"data": b'{"body":"b"}'}, {"secret": "forged"}, {"service": "sqs"}])
@@ -441,10 +441,10 @@ async def test_access_key_is_created_listed_without_its_secret_and_revoked() -> 
 async def test_access_key_creation_retry_returns_the_same_secret() -> None:
     """The first response may have been lost, and the retried request generates another random secret."""
     async with keyed_gateway() as node:
-        wish = {"roles": ["admin"]}
-        one = await ask(node, "POST", "/v1/keys", wish, Idempotency_Key="k")
+        params = {"roles": ["admin"]}
+        one = await ask(node, "POST", "/v1/keys", params, Idempotency_Key="k")
         again = {"Idempotency_Key": "k", "Authorization": basic(one["id"], one["secret"])}
-        assert (await ask(node, "POST", "/v1/keys", wish, **again)).document == one.document
+        assert (await ask(node, "POST", "/v1/keys", params, **again)).document == one.document
         clash = await ask(node, "POST", "/v1/keys", {"roles": ["manager"]}, **again)
         assert clash.status == 422
 
@@ -588,6 +588,6 @@ async def test_manager_is_limited_to_registrations_that_match_its_patterns(
         assert (await asked(node, ADMIN, "PUT", f"/v1/producers/{name}", {})).status == 201
     for method in ("GET", "PUT", "DELETE"):
         assert (await asked(node, PRODUCER, method, "/v1/producers/a-shop")).status == 403
-    told = await asked(node, PRODUCER, "GET", "/v1/producers")
-    assert [each["id"] for each in told["producers"]] == ["b-shop"]
+    reported = await asked(node, PRODUCER, "GET", "/v1/producers")
+    assert [each["id"] for each in reported["producers"]] == ["b-shop"]
     assert (await asked(node, PRODUCER, "DELETE", "/v1/producers/b-shop")).status == 204

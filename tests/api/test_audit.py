@@ -20,8 +20,8 @@ ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 
 async def changes(node: Gateway, **headers: str) -> list[tuple[Any, ...]]:
     """Return the key, action, resource and refusal of each record, oldest first."""
-    told = (await ask(node, "GET", "/v1/audit", **headers))["changes"]
-    return [(each["key"], each["what"], each["on"], each["refusal"]) for each in reversed(told)]
+    reported = (await ask(node, "GET", "/v1/audit", **headers))["changes"]
+    return [(each["key"], each["what"], each["on"], each["refusal"]) for each in reversed(reported)]
 
 
 async def test_audit_records_changes_but_not_message_traffic() -> None:
@@ -74,8 +74,8 @@ async def test_audit_merges_identical_records(monkeypatch: pytest.MonkeyPatch) -
     async with gateway() as node:
         for number in range(1, 6):
             await ask(node, "DELETE", f"/v1/queues/jobs/messages/{number}")
-        (told,) = (await ask(node, "GET", "/v1/audit"))["changes"]
-        assert (told["on"], told["times"]) == ("jobs", 5)
+        (reported,) = (await ask(node, "GET", "/v1/audit"))["changes"]
+        assert (reported["on"], reported["times"]) == ("jobs", 5)
 
 
 async def test_audit_command_and_page_show_records_and_missing_nodes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -86,9 +86,9 @@ async def test_audit_command_and_page_show_records_and_missing_nodes(capsys: pyt
         await ask(node, "PUT", "/v1/queues/jobs", {})
         node.client.silent = ["n3"]
         assert await asyncio.to_thread(run, ["audit", "--url", url]) == 0
-        said = capsys.readouterr()
-        assert "put queue" in said.out
-        assert "n3 did not respond" in said.err
+        output = capsys.readouterr()
+        assert "put queue" in output.out
+        assert "n3 did not respond" in output.err
         page = (await Visitor(node).get("/changes")).text
         assert "put queue jobs" in page
         assert "n3 did not respond" in page
@@ -106,9 +106,9 @@ async def test_audit_limits_refusals_with_invented_names(monkeypatch: pytest.Mon
         )
         for number in range(30):
             await ask(node, "PUT", f"/v1/queues/jobs-{number}", {}, Authorization=admin)
-        told = (await ask(node, "GET", "/v1/audit", Authorization=admin))["changes"]
-        assert len([each for each in told if each["key"] == ADMIN]) == 30, "what was done is told one by one"
-        refused = [each for each in told if each["key"] == SHOP]
+        reported = (await ask(node, "GET", "/v1/audit", Authorization=admin))["changes"]
+        assert len([each for each in reported if each["key"] == ADMIN]) == 30, "what was done is told one by one"
+        refused = [each for each in reported if each["key"] == SHOP]
         assert len(refused) == REFUSED_MAX + 1
         assert sum(each["times"] for each in refused) == 100
         assert max(len(each["on"]) for each in refused) == NAME_CHARACTERS_MAX

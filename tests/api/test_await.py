@@ -39,8 +39,8 @@ async def waiting(client: AsyncTestClient, many: int = 1) -> None:
 
 async def acked(client: AsyncTestClient) -> None:
     (message,) = await client.queue("jobs").receive_batch()
-    wish = {"receipts": [message.receipt], "notes": {message.receipt: "done"}}
-    await client.request("POST", f"{JOBS}/ack", wish)
+    params = {"receipts": [message.receipt], "notes": {message.receipt: "done"}}
+    await client.request("POST", f"{JOBS}/ack", params)
 
 
 async def given_up(client: AsyncTestClient) -> None:
@@ -77,13 +77,13 @@ async def test_await_returns_the_final_state(
     client: AsyncTestClient, end: Callable[[AsyncTestClient], Awaitable[Any]], told: dict[str, str] | None
 ) -> None:
     await client.queue("jobs").send("a", key="k", ttl=10)
-    asked = [
+    requested = [
         asyncio.create_task(client.request("GET", f"{JOBS}/await?{which}&wait_ms=20000"))
         for which in ("message_id=1", "key=k")
     ]
     await waiting(client, 2)
     await end(client)
-    for each in asked:
+    for each in requested:
         if told is None:
             with pytest.raises(NotFound):
                 await each
@@ -96,18 +96,18 @@ async def test_await_returns_the_final_state(
 
 async def test_await_returns_the_current_state_on_timeout(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
-    asked = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
+    requested = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
     await waiting(client)
     await client.advance_time(20)
-    assert await asked == {"message_id": 1, "state": "ready"}
+    assert await requested == {"message_id": 1, "state": "ready"}
     assert await client.request("GET", f"{JOBS}/await?message_id=1") == {"message_id": 1, "state": "ready"}
 
 
 async def test_await_waiter_is_removed_when_the_client_disconnects(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
-    asked = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
+    requested = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
     await waiting(client)
-    asked.cancel()
+    requested.cancel()
     await waiting(client, 0)
 
 
@@ -123,8 +123,8 @@ async def test_await_fails_immediately_if_it_cannot_wait(client: AsyncTestClient
 async def test_invalid_notes_and_unique_messages_are_rejected(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     (message,) = await client.queue("jobs").receive_batch()
-    for receipt, note, said in ((message.receipt, "x" * 65537, "65536"), ("other", "", "among the receipts")):
-        with pytest.raises(APIError, match=said):
+    for receipt, note, output in ((message.receipt, "x" * 65537, "65536"), ("other", "", "among the receipts")):
+        with pytest.raises(APIError, match=output):
             await client.request("POST", f"{JOBS}/ack", {"receipts": [message.receipt], "notes": {receipt: note}})
     with pytest.raises(APIError, match="Add a key"):
         await client.request("POST", f"{JOBS}/messages", {"body": "a", "unique": True})
@@ -146,11 +146,11 @@ async def test_transaction_stores_notes_only_if_it_commits(client: AsyncTestClie
 
 async def test_receive_retry_may_use_a_different_wait_time(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
-    asked = [
+    requested = [
         await client.request("POST", f"{JOBS}/receive", {"max": 1, "wait_ms": wait_ms}, once="mine")
         for wait_ms in (5000, 0)
     ]
-    assert [found["messages"][0]["message_id"] for found in asked] == [1, 1]
+    assert [found["messages"][0]["message_id"] for found in requested] == [1, 1]
     with pytest.raises(APIError) as refused:
         await client.request("POST", f"{JOBS}/receive", {"max": 2, "wait_ms": 0}, once="mine")
     assert refused.value.error_type == "idempotency-mismatch"

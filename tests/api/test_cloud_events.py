@@ -180,11 +180,11 @@ def without(name: str) -> bytes:
 async def test_invalid_cloud_event_is_rejected_and_nothing_is_sent(
     node: Gateway, data: bytes, form: str, field: str
 ) -> None:
-    asked = len(node.client.asked)
+    requested = len(node.client.asked)
     refused = await ask(node, "POST", SEND, data, form=form)
     assert (refused.status, refused["field"]) == (400, field)
     assert refused["remedy"]
-    assert len(node.client.asked) == asked
+    assert len(node.client.asked) == requested
 
 
 @pytest.mark.parametrize(

@@ -70,8 +70,8 @@ async def test_content_search_command_continues_to_the_end(
     await send(node, "jobs", *["hay"] * 700, "a needle\x1b[2J")
     flags = ["--queue", "jobs", "--url", f"http://127.0.0.1:{node.port}"]
     assert await asyncio.to_thread(run, ["find", "needle", *flags]) == 0
-    said = capsys.readouterr().out
-    assert ("701" in said, "a needle" in said, "\x1b" in said) == (True, True, False)
+    output = capsys.readouterr().out
+    assert ("701" in output, "a needle" in output, "\x1b" in output) == (True, True, False)
     assert await asyncio.to_thread(run, ["find", "thread", *flags]) == 1
 
 
@@ -82,8 +82,8 @@ async def test_lease_holders_are_counted_across_the_whole_queue(node: Gateway, m
         await ask(node, "POST", f"/v1/queues/{queue}/receive", {"max": count, "consumer": consumer})
         node.client.pass_time(1000)
     found = await ask(node, "GET", "/v1/queues/jobs/holders")
-    told = [(each["consumer"], each["leased"], each["message_id"]) for each in found["holders"]]
-    assert (told, found["more"]) == ([("old", 201, 1), ("new", 2, 201)], 0)
+    reported = [(each["consumer"], each["leased"], each["message_id"]) for each in found["holders"]]
+    assert (reported, found["more"]) == ([("old", 201, 1), ("new", 2, 201)], 0)
     monkeypatch.setattr("trimaran.storage.queries.search.HOLDERS_MAX", 1)
     assert (await ask(node, "GET", "/v1/queues/jobs/holders"))["more"] == 2
 

@@ -76,12 +76,12 @@ async def test_drain_returns_messages_that_a_keyed_long_poll_has_leased(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The response is still in flight when the shutdown begins."""
-    submit, asked = node.client.submit, asyncio.Event()
+    submit, requested = node.client.submit, asyncio.Event()
 
     async def slow(operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         reply = await submit(operation, block, timeout_ms=timeout_ms)
-        if not asked.is_set():
-            asked.set()
+        if not requested.is_set():
+            requested.set()
             await asyncio.Event().wait()
         return reply
 
@@ -90,7 +90,7 @@ async def test_drain_returns_messages_that_a_keyed_long_poll_has_leased(
     polling = asyncio.create_task(
         node.http.post("/v1/queues/jobs/receive", json={"wait_ms": 20000}, headers={"Idempotency-Key": KEY})
     )
-    await asked.wait()
+    await requested.wait()
     stopping = asyncio.create_task(node.stop())
     async with await polling as answer:
         assert [message["body"] for message in (await answer.json())["messages"]] == ["a"]

@@ -22,9 +22,9 @@ async def test_final_state_names_the_target_queue_only_to_keys_that_may_see_it()
         path = "/v1/queues/a-1/messages/1"
         for key, may_see in ((admin, True), (mine, False)):
             gone = await ask(node, "GET", path, **key)
-            told = await ask(node, "GET", f"{path}/history", **key)
-            assert gone["fate"] == told["fate"]
+            reported = await ask(node, "GET", f"{path}/history", **key)
+            assert gone["fate"] == reported["fate"]
             assert (gone["fate"]["event"], gone["fate"]["reason"]) == ("moved", "declined")
-            for answer in (gone, told):
+            for answer in (gone, reported):
                 assert ("b-secret" in str(answer.document)) == may_see
-            assert ("message_id" in told["events"][-1], "state" in gone["fate"]) == (may_see, may_see)
+            assert ("message_id" in reported["events"][-1], "state" in gone["fate"]) == (may_see, may_see)

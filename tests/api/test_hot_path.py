@@ -90,8 +90,8 @@ async def test_hot_path_responds_like_the_normal_path(node: Gateway, asked: byte
         client = RawClient(*streams)
         answers = [await client.ask(asked) for _ in range(4)]
         request_id = re.compile(rb"X-Amzn-RequestId: .*|x-amzn-RequestId: .*")
-        told = [([request_id.sub(b"", line) for line in head], body) for head, body in answers]
-        assert told == told[:1] * 4
+        reported = [([request_id.sub(b"", line) for line in head], body) for head, body in answers]
+        assert reported == reported[:1] * 4
 
 
 async def test_hot_path_decodes_each_body(node: Gateway) -> None:
@@ -109,17 +109,17 @@ async def test_hot_path_decodes_each_body(node: Gateway) -> None:
 
 
 async def test_hot_path_keeps_the_order_of_split_and_pipelined_requests(node: Gateway) -> None:
-    asked = [request("/v1/queues/jobs/messages", b'{"body":"%d"}' % number) for number in range(9)]
+    requested = [request("/v1/queues/jobs/messages", b'{"body":"%d"}' % number) for number in range(9)]
     async with connected(node.port) as streams:
         client = RawClient(*streams)
-        for each in asked[:3]:
+        for each in requested[:3]:
             await client.ask(each)
-        await client.say(asked[3][:20])
+        await client.say(requested[3][:20])
         await asyncio.sleep(0)
-        await client.say(asked[3][20:] + b"".join(asked[4:8]) + asked[8][:-3])
+        await client.say(requested[3][20:] + b"".join(requested[4:8]) + requested[8][:-3])
         for _ in range(5):
             await client.read_response()
-        await client.say(asked[8][-3:])
+        await client.say(requested[8][-3:])
         await client.read_response()
     listed = await ask(node, "GET", "/v1/queues/jobs/messages")
     assert [message["body"] for message in listed["messages"]] == list("012345678")
@@ -172,13 +172,13 @@ async def test_hot_path_idle_timeout_spares_a_waiting_long_poll(node: Gateway) -
 
 
 async def test_hot_path_sends_connection_close_during_shutdown(node: Gateway) -> None:
-    asked = request("/v1/queues/jobs/messages", b'{"body":"x"}')
+    requested = request("/v1/queues/jobs/messages", b'{"body":"x"}')
     async with connected(node.port) as streams:
         client = RawClient(*streams)
         for _ in range(3):
-            await client.ask(asked)
+            await client.ask(requested)
         node.drain.begin()
-        assert b"Connection: close" in (await client.ask(asked))[0]
+        assert b"Connection: close" in (await client.ask(requested))[0]
         assert await until_closed(streams[0]) == b""
 
 
@@ -202,19 +202,19 @@ async def statuses(node: Gateway, *asked: bytes) -> list[int]:
 
 
 async def test_hot_path_refuses_a_revoked_key(locked: Gateway) -> None:
-    asked = SEND(f"Authorization: {basic(OTHER, 'secret')}")
-    assert await statuses(locked, asked, asked) == [201, 201]
+    requested = SEND(f"Authorization: {basic(OTHER, 'secret')}")
+    assert await statuses(locked, requested, requested) == [201, 201]
     assert known(locked) == 1
     locked.client._apply(RevokeAccessKey(OTHER))
-    assert await statuses(locked, asked) == [401]
+    assert await statuses(locked, requested) == [401]
 
 
 async def test_hot_path_does_not_cache_a_signed_request(locked: Gateway) -> None:
     signed = AWSRequest("POST", "http://localhost/v1/queues/jobs/messages", data=b'{"body":"x"}')
     signed.headers["Content-Type"] = "application/json"
     SigV4Auth(Credentials(OTHER, "secret"), "trimaran", "local").add_auth(signed)
-    asked = SEND(*(f"{name}: {signed.headers[name]}" for name in ("X-Amz-Date", "Authorization")))
-    assert await statuses(locked, asked, asked, asked.replace(b'"x"', b'"y"')) == [201, 201, 401]
+    requested = SEND(*(f"{name}: {signed.headers[name]}" for name in ("X-Amz-Date", "Authorization")))
+    assert await statuses(locked, requested, requested, requested.replace(b'"x"', b'"y"')) == [201, 201, 401]
 
 
 async def test_hot_path_ends_keyless_access_when_the_first_key_is_created() -> None:
@@ -420,8 +420,8 @@ async def test_hot_path_ack_in_several_batches_uses_one_idempotency_key(
         client = RawClient(*streams)
         await client.ask(request("/v1/queues/jobs/ack", b'{"receipts":["none"]}', "Idempotency-Key: learn"))
         assert known(node)
-        asked = request("/v1/queues/jobs/ack", body, "Idempotency-Key: k")
-        hot = [await client.ask(asked) for _ in range(2)]
+        requested = request("/v1/queues/jobs/ack", body, "Idempotency-Key: k")
+        hot = [await client.ask(requested) for _ in range(2)]
     assert (await ask(node, "GET", "/v1/queues/jobs"))["counts"]["acked"] == 2
     async with connected(node.port) as streams:
         usual = await RawClient(*streams).ask(

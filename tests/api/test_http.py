@@ -123,8 +123,8 @@ async def test_msgpack_carries_bytes_unchanged(node: Cluster) -> None:
     await node.ok("n1", "PUT", "/v1/queues/bin", {})
     body = msgspec.msgpack.encode({"messages": [{"body": b"\x00\xff"}, {"body": "text"}]})
     assert (await raw(node, "POST", "/v1/queues/bin/messages", body, Content_Type="application/msgpack"))[0] == 201
-    wish = msgspec.msgpack.encode({"max": 10})
-    _, answer = await raw(node, "POST", "/v1/queues/bin/receive", wish, Content_Type="application/msgpack")
+    params = msgspec.msgpack.encode({"max": 10})
+    _, answer = await raw(node, "POST", "/v1/queues/bin/receive", params, Content_Type="application/msgpack")
     assert [message["body"] for message in answer["messages"]] == [b"\x00\xff", "text"]
 
 
@@ -228,5 +228,5 @@ async def test_latest_allowed_time_can_be_formatted(node: Cluster) -> None:
     message = {"body": "x", "at": "8999-12-31T23:59:59.999Z", "ttl_ms": ten_years_ms, "priority": 7}
     await node.ok("n1", "POST", "/v1/queues/later/messages", message)
     (listed,) = (await node.ok("n1", "GET", "/v1/queues/later/messages"))["messages"]
-    told = (listed["state"], listed["due"], listed["expires"][:4], listed["priority"])
-    assert told == ("delayed", "8999-12-31T23:59:59.999Z", "9010", 7)
+    reported = (listed["state"], listed["due"], listed["expires"][:4], listed["priority"])
+    assert reported == ("delayed", "8999-12-31T23:59:59.999Z", "9010", 7)

@@ -148,9 +148,9 @@ async def test_invalid_certificate_files_keep_the_old_certificate_and_are_report
         assert client.status().warnings == []
         place.cert.write_text("nonsense")
         assert await serial(port, tls_context) == first
-        [told] = client.status().warnings
-        assert told.startswith("New certificates cannot be used, the old ones stay in use: ")
-        assert str(place.cert) in told
+        [reported] = client.status().warnings
+        assert reported.startswith("New certificates cannot be used, the old ones stay in use: ")
+        assert str(place.cert) in reported
         assert [line["log_level"] for line in log if "cannot be used" in str(line["event"])] == ["error"]
         place.renew()
         assert await serial(port, tls_context) != first
@@ -180,9 +180,13 @@ async def test_tls_connections_with_large_buffers_are_limited(place: Place, monk
     monkeypatch.setattr(connection, "LARGE_TLS_BUFFERS_MAX", 1)
     async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.tls_context())) as http:
         url, large = f"https://localhost:{port}/v1/queues/q/messages", b"x" * 200_000
-        asked = [http.post(url, data=large), http.post(url, data=large), http.get(f"https://localhost:{port}/healthz")]
-        told = [answer.headers.get("Connection") for answer in await asyncio.gather(*asked)]
-        assert sorted(told, key=str) == [None, None, "close"]
+        requested = [
+            http.post(url, data=large),
+            http.post(url, data=large),
+            http.get(f"https://localhost:{port}/healthz"),
+        ]
+        reported = [answer.headers.get("Connection") for answer in await asyncio.gather(*requested)]
+        assert sorted(reported, key=str) == [None, None, "close"]
 
 
 async def test_handshake_times_out(place: Place) -> None:

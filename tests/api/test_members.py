@@ -66,6 +66,6 @@ async def test_membership_change_reports_an_unknown_outcome(node: Gateway) -> No
 
 def test_membership_refusals_all_have_an_error_response() -> None:
     sources = [Path(module.__file__ or "").read_text() for module in (changes, leader, membership, gateways)]
-    told = r'(?:ChangeRefusedError\(|MemberChangeResponse\(request\.number,)\s*"(\w+)"'
-    codes = {code for source in sources for code in re.findall(told, source)}
+    reported = r'(?:ChangeRefusedError\(|MemberChangeResponse\(request\.number,)\s*"(\w+)"'
+    codes = {code for source in sources for code in re.findall(reported, source)}
     assert codes == set(members.MEMBERSHIP_REFUSALS)

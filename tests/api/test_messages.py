@@ -56,10 +56,10 @@ async def test_message_lookup_by_producer_key(node: Gateway) -> None:
 @pytest.mark.parametrize("path", ["", "/history", "/why"])
 async def test_local_message_reads_report_their_staleness(node: Gateway, path: str) -> None:
     await send(node, "jobs", "a")
-    asked = len(node.client.asked)
+    requested = len(node.client.asked)
     answer = await ask(node, "GET", f"{ONE}{path}?consistency=local")
     assert (answer.status, answer.headers["Trimaran-Staleness-Ms"]) == (200, "3")
-    assert len(node.client.asked) == asked  # the leader was not asked
+    assert len(node.client.asked) == requested  # the leader was not asked
     assert "Trimaran-Staleness-Ms" not in (await ask(node, "GET", f"{ONE}{path}")).headers
 
 
@@ -190,9 +190,9 @@ async def test_message_history_lists_its_lifecycle(node: Gateway) -> None:
         answer = await ask(node, "POST", "/v1/queues/jobs/receive", {"consumer": "w"})
         held = [message["receipt"] for message in answer["messages"]]
         await ask(node, "POST", "/v1/queues/jobs/nack", {"receipts": held, "reason": reason, "delay_ms": 0})
-    told = await ask(node, "GET", f"{ONE}/history")
-    assert not told["here"]
-    seen = [tuple(v for k, v in event.items() if k != "timestamp") for event in told["events"]]
+    reported = await ask(node, "GET", f"{ONE}/history")
+    assert not reported["here"]
+    seen = [tuple(v for k, v in event.items() if k != "timestamp") for event in reported["events"]]
     assert seen == [
         ("changed",),
         ("leased", "w"),
@@ -201,7 +201,7 @@ async def test_message_history_lists_its_lifecycle(node: Gateway) -> None:
         ("nacked", "w", "last"),
         ("moved", "dead", "last", 1),
     ]
-    assert [event.get("queue") for event in told["events"]][-1] == "dead"
+    assert [event.get("queue") for event in reported["events"]][-1] == "dead"
     came = await ask(node, "GET", "/v1/queues/dead/messages/1/history")
     assert [(event["event"], event["queue"], event["message_id"]) for event in came["events"]] == [("came", "jobs", 1)]
 
@@ -227,9 +227,9 @@ async def test_dead_lettered_message_is_found_at_its_new_location(node: Gateway)
     assert "(card declined), and is message 2 there: ready." in detail
     assert (fate["event"], fate["reason"], fate["state"]) == ("moved", "card declined", "ready")
     assert (await ask(node, "GET", fate["link"]))["dead"]["message_id"] == 2
-    told = await ask(node, "GET", "/v1/queues/jobs/messages/2/history")
-    assert told["fate"] == fate
-    assert [event["event"] for event in told["events"]] == ["nacked", "moved"]
+    reported = await ask(node, "GET", "/v1/queues/jobs/messages/2/history")
+    assert reported["fate"] == fate
+    assert [event["event"] for event in reported["events"]] == ["nacked", "moved"]
 
     await ask(node, "POST", "/v1/queues/dead/redrive", {})
     node.client.lead()
@@ -280,12 +280,12 @@ async def test_why_names_every_reason(node: Gateway) -> None:
 
 @pytest.mark.parametrize("message_id", ["0", "-1", "01x", "9007199254740992", "9" * 5000, "%C2%B2", "a"])
 async def test_invalid_message_id_is_rejected_without_a_cluster_request(node: Gateway, message_id: str) -> None:
-    asked = len(node.client.asked)
+    requested = len(node.client.asked)
     for method, path in (("GET", ""), ("PATCH", ""), ("DELETE", ""), ("GET", "/history"), ("GET", "/why")):
         change = {"priority": 1} if method == "PATCH" else None
         refused = await ask(node, method, f"/v1/queues/jobs/messages/{message_id}{path}", change)
         assert (refused.status, refused["field"]) == (400, "message_id")
-    assert len(node.client.asked) == asked
+    assert len(node.client.asked) == requested
 
 
 @pytest.mark.parametrize(

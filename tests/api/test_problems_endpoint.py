@@ -98,8 +98,8 @@ async def test_problems_agree_in_api_doctor_metrics_and_console(capsys: pytest.C
             text = await scraped.text()
         assert all(f'trimaran_problems{{code="{code}"' in text for code in codes)
         assert await asyncio.to_thread(run, ["doctor", "--url", url]) == 1
-        said = capsys.readouterr().out
-        assert all(problem["what"] in said and problem["remedy"] in said for problem in answer["problems"])
+        output = capsys.readouterr().out
+        assert all(problem["what"] in output and problem["remedy"] in output for problem in answer["problems"])
         async with node.http.get("/console") as page:
             shown = html.unescape(await page.text())
         places = [shown.index(problem["what"]) for problem in answer["problems"]]

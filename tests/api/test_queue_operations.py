@@ -78,10 +78,10 @@ async def test_attributes_may_be_typed_and_binary(node: Gateway) -> None:
 async def test_ack_deletes_the_message_and_a_receipt_works_once(node: Gateway) -> None:
     await send(node, "jobs", "a", "b")
     first, second = await receipts(node, "jobs")
-    asked = {"receipts": [first, "nonsense", first, second[:-1] + "f"]}
-    results = (await ask(node, "POST", "/v1/queues/jobs/ack", asked))["results"]
+    requested = {"receipts": [first, "nonsense", first, second[:-1] + "f"]}
+    results = (await ask(node, "POST", "/v1/queues/jobs/ack", requested))["results"]
     assert [result["status"] for result in results] == ["acked", "invalid", "acked", "stale"]
-    assert [result["receipt"] for result in results] == asked["receipts"]
+    assert [result["receipt"] for result in results] == requested["receipts"]
     again = await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": [first, second]})
     assert [result["status"] for result in again["results"]] == ["stale", "acked"]
 
@@ -101,10 +101,10 @@ async def test_ack_after_lease_expiry_succeeds_unless_the_message_was_redelivere
     node.client.pass_time(2000)
     extended = await ask(node, "POST", "/v1/queues/jobs/extend", {"receipts": late, "lease_ms": 1000})
     assert [result["status"] for result in extended["results"]] == ["stale", "stale"]
-    told = (await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": late[:1]}))["results"]
+    reported = (await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": late[:1]}))["results"]
     assert len(await receipts(node, "jobs")) == 1
-    told += (await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": late}))["results"]
-    assert [result["status"] for result in told] == ["acked", "stale", "stale"]
+    reported += (await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": late}))["results"]
+    assert [result["status"] for result in reported] == ["acked", "stale", "stale"]
 
 
 async def test_ack_of_256_messages_is_one_claim(node: Gateway) -> None:
@@ -123,8 +123,8 @@ async def test_old_and_new_receipts_of_a_message_get_separate_results(node: Gate
     (new,) = await receipts(node, "jobs")
     for order in ([new, old], [old, new]):
         results = (await ask(node, "POST", "/v1/queues/jobs/extend", {"receipts": order, "lease_ms": 5000}))["results"]
-        told = {result["receipt"]: result["status"] for result in results}
-        assert told == {old: "stale", new: "extended"}
+        reported = {result["receipt"]: result["status"] for result in results}
+        assert reported == {old: "stale", new: "extended"}
 
 
 async def test_settlement_in_two_parts_takes_effect_once_with_an_idempotency_key(node: Gateway) -> None:
@@ -132,9 +132,9 @@ async def test_settlement_in_two_parts_takes_effect_once_with_an_idempotency_key
     (old,) = await receipts(node, "jobs", lease_ms=1000)
     node.client.pass_time(2000)
     (new,) = await receipts(node, "jobs")
-    asked = {"receipts": [old, new]}
-    first = await ask(node, "POST", "/v1/queues/jobs/ack", asked, Idempotency_Key="k")
-    again = await ask(node, "POST", "/v1/queues/jobs/ack", asked, Idempotency_Key="k")
+    requested = {"receipts": [old, new]}
+    first = await ask(node, "POST", "/v1/queues/jobs/ack", requested, Idempotency_Key="k")
+    again = await ask(node, "POST", "/v1/queues/jobs/ack", requested, Idempotency_Key="k")
     assert [result["status"] for result in first["results"]] == ["stale", "acked"]
     assert again.document == first.document
 
@@ -144,11 +144,11 @@ async def test_settlement_of_many_leases_uses_one_idempotency_key(node: Gateway)
     (held,) = await receipts(node, "jobs")
     made_up = [f"1{token:016x}1" for token in range(1, CLAIMS_PER_OPERATION)]
     before = len(node.client.asked)
-    asked = {"receipts": [*made_up, held]}
-    first = await ask(node, "POST", "/v1/queues/jobs/ack", asked, Idempotency_Key="k")
+    requested = {"receipts": [*made_up, held]}
+    first = await ask(node, "POST", "/v1/queues/jobs/ack", requested, Idempotency_Key="k")
     assert [result["status"] for result in first["results"]] == ["stale"] * len(made_up) + ["acked"]
     assert len(node.client.asked) == before + 1
-    again = await ask(node, "POST", "/v1/queues/jobs/ack", asked, Idempotency_Key="k")
+    again = await ask(node, "POST", "/v1/queues/jobs/ack", requested, Idempotency_Key="k")
     assert again.document == first.document
 
 

@@ -34,8 +34,8 @@ async def test_quota_is_set_read_and_deleted(node: Gateway) -> None:
     assert (await ask(node, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 1604})).status == 200
     await send(node, "jobs", "abc")
     used = {"queues": 1, "topics": 0, "schedules": 0, "parties": 0, "stored_bytes": 803}
-    told = {"pattern": "job*", "limits": {"queues": 1, "stored_bytes": 1604}, "used": used}
-    assert (await ask(node, "GET", "/v1/quotas"))["quotas"] == [told]
+    reported = {"pattern": "job*", "limits": {"queues": 1, "stored_bytes": 1604}, "used": used}
+    assert (await ask(node, "GET", "/v1/quotas"))["quotas"] == [reported]
     full = await send(node, "jobs", "de")
     assert (full.status, full["type"]) == (507, "urn:trimaran:quota-exceeded")
     assert (full["quota"], full["limit"], full["used"]) == ("job*", 1604, 803)
@@ -60,8 +60,8 @@ async def test_quota_usage_is_charged_to_the_creating_key_except_for_admins(tena
 async def test_quota_rate_limit_returns_retry_after(tenant: Gateway) -> None:
     await ask(tenant, "PUT", "/v1/queues/shop-1", {}, Authorization=AS_ADMIN)
     await ask(tenant, "PUT", "/v1/quotas/shop-*", {"requests_per_s": 2}, Authorization=AS_ADMIN)
-    asked = [ask(tenant, "GET", "/v1/queues/shop-1", Authorization=AS_SHOP) for _ in range(30)]
-    answers = await asyncio.gather(*asked)
+    requested = [ask(tenant, "GET", "/v1/queues/shop-1", Authorization=AS_SHOP) for _ in range(30)]
+    answers = await asyncio.gather(*requested)
     refused = [each for each in answers if each.status != 200]
     assert 0 < len(refused) < 30
     assert {(each.status, each["type"], each["quota"], each["limit"]) for each in refused} == {

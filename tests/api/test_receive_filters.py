@@ -50,8 +50,8 @@ async def test_receive_filter_is_the_same_in_msgpack_and_with_other_whitespace(n
     assert ids(await ask(node, "POST", "/v1/queues/q/receive", {"filter": RED}, form=MSGPACK)) == [2]
     for spaced in (b'{"filter": {"colour":   ["red"]}}', b'{"filter":{"colour":\n["red"]}}'):
         assert (await ask(node, "POST", "/v1/queues/q/receive", spaced)).status == 200
-    told = await ask(node, "GET", "/v1/queues/q")
-    (only,) = told["filters"]
+    reported = await ask(node, "GET", "/v1/queues/q")
+    (only,) = reported["filters"]
     progress = {"unindexed": 0, "unsifted": 0}
     assert only == {"filter": RED, "filter_on": "attributes", "last_used": only["last_used"], **progress}
     listed = await ask(node, "GET", "/v1/queues")

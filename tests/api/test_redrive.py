@@ -38,12 +38,12 @@ async def test_redrive_returns_dead_letters_to_their_source_and_is_undone(node: 
     started = await start(node)
     assert (started.status, started["state"], started["messages"]) == (201, "running", 3)
     node.client.lead()
-    told = await ask(node, "GET", f"{PATH}/{started['task']}")
-    assert (told["state"], told["moved"], told["destinations"]) == ("done", 3, {"trips": 2, "cars": 1})
-    assert told["ended"] >= told["started"]
+    reported = await ask(node, "GET", f"{PATH}/{started['task']}")
+    assert (reported["state"], reported["moved"], reported["destinations"]) == ("done", 3, {"trips": 2, "cars": 1})
+    assert reported["ended"] >= reported["started"]
     history = await ask(node, "GET", "/v1/queues/cars/messages/2/history")
     assert history["events"] == [
-        {"timestamp": told["started"], "event": "redriven", "queue": "dead", "reason": "no fuel", "message_id": 3}
+        {"timestamp": reported["started"], "event": "redriven", "queue": "dead", "reason": "no fuel", "message_id": 3}
     ]
     undo = await ask(node, "POST", f"{PATH}/{started['task']}/undo")
     assert (undo.status, undo["undoes"], undo["messages"]) == (201, started["task"], 3)
@@ -108,10 +108,10 @@ async def test_redrive_that_cannot_continue_reports_why(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/trips", {"messages_max": 1})
     task = (await start(node))["task"]
     node.client.lead()
-    told = await ask(node, "GET", f"{PATH}/{task}")
-    assert (told["state"], told["moved"]) == ("stopped", 1)
-    assert (told["cause"]["code"], told["cause"]["queue"]) == ("redrive_to_full", "trips")
-    assert "No message was lost" in told["cause"]["remedy"]
+    reported = await ask(node, "GET", f"{PATH}/{task}")
+    assert (reported["state"], reported["moved"]) == ("stopped", 1)
+    assert (reported["cause"]["code"], reported["cause"]["queue"]) == ("redrive_to_full", "trips")
+    assert "No message was lost" in reported["cause"]["remedy"]
 
 
 async def test_redrive_retry_with_an_idempotency_key_starts_one_task(node: Gateway) -> None:

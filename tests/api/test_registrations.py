@@ -11,8 +11,8 @@ KINDS = ("producer", "consumer")
 
 
 async def seen(node: Gateway, path: str) -> str | None:
-    told: str | None = (await ask(node, "GET", f"/v1/{path}"))["seen"]
-    return told
+    reported: str | None = (await ask(node, "GET", f"/v1/{path}"))["seen"]
+    return reported
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -24,8 +24,8 @@ async def test_registrations_are_created_renamed_listed_and_deleted(node: Gatewa
     again = await ask(node, "PUT", f"{url}/b", {"name": "The new shop", "type": "web"})
     assert (again.status, again["changed"]) == (200, True)
     await ask(node, "PUT", f"{url}/worker%20%C3%A9", {})
-    told = (await ask(node, "GET", f"{url}/worker%20%C3%A9")).document
-    assert (told["id"], told["name"], told["type"], told["seen"]) == ("worker é", "worker é", "", None)
+    reported = (await ask(node, "GET", f"{url}/worker%20%C3%A9")).document
+    assert (reported["id"], reported["name"], reported["type"], reported["seen"]) == ("worker é", "worker é", "", None)
     assert [each["name"] for each in (await ask(node, "GET", url))[f"{kind}s"]] == ["The new shop", "worker é"]
     page = await ask(node, "GET", f"{url}?after=b&limit=1&consistency=local")
     assert [each["id"] for each in page[f"{kind}s"]] == ["worker é"]
@@ -74,13 +74,13 @@ async def test_single_active_consumer_is_reported(node: Gateway) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 async def test_invalid_registrations_are_rejected(node: Gateway, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for wish, field, limit in (
+    for params, field, limit in (
         ({"name": "x" * 257}, "$.name", 256),
         ({"type": "é" * 129}, "$.type", 256),
         ({"name": 1}, "$.name", None),
         ({"colour": "red"}, "$", None),
     ):
-        refused = await ask(node, "PUT", f"/v1/{kind}s/a", wish)
+        refused = await ask(node, "PUT", f"/v1/{kind}s/a", params)
         assert (refused.status, refused["field"], refused.document.get("limit")) == (400, field, limit)
     for party_id in ("%00", "x" * 129, "%C3%A9" * 65):
         for method in ("PUT", "GET", "DELETE"):

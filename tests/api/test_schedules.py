@@ -34,14 +34,14 @@ async def test_schedule_sends_and_reports_its_sends(node: Gateway) -> None:
     assert made["next"][:2] == ["2023-11-14T22:14:00.000Z", "2023-11-14T22:15:00.000Z"]
     node.client.pass_time(0)
     node.client.pass_time(40_000)
-    told = (await ask(node, "GET", URL)).document
-    assert told["next"] == [f"2023-11-14T22:{minute}:00.000Z" for minute in range(15, 20)]
-    assert told["last"] == {
+    reported = (await ask(node, "GET", URL)).document
+    assert reported["next"] == [f"2023-11-14T22:{minute}:00.000Z" for minute in range(15, 20)]
+    assert reported["last"] == {
         "occurrence": "2023-11-14T22:14:00.000Z",
         "sent": "2023-11-14T22:14:00.000Z",
         "message_id": 1,
     }
-    assert told["message"] == {"body": "tick", "attributes": {"a": 1}, "priority": 3}
+    assert reported["message"] == {"body": "tick", "attributes": {"a": 1}, "priority": 3}
     (message,) = await waiting(node)
     assert (message["body"], message["schedule"]) == ("tick", "digest")
     assert (message["occurrence"], message["priority"]) == ("2023-11-14T22:14:00.000Z", 3)
@@ -50,9 +50,9 @@ async def test_schedule_sends_and_reports_its_sends(node: Gateway) -> None:
 async def test_schedule_response_can_be_put_again_without_change(node: Gateway) -> None:
     message = {"body_base64": "AP8=", "attributes": {"a": "x"}, "group": "g", "key": "k", "delay_ms": 5, "ttl_ms": 9000}
     await put(node, **CRON | {"message": message, "overlap": "skip", "catch_up": "all", "paused": True})
-    told = (await ask(node, "GET", URL)).document
+    reported = (await ask(node, "GET", URL)).document
     settings = ("cron", "time_zone", "queue", "message", "overlap", "catch_up", "paused")
-    again = await put(node, **{name: told[name] for name in settings})
+    again = await put(node, **{name: reported[name] for name in settings})
     assert (again.status, again["changed"], again["next"]) == (200, False, [])
 
 
@@ -74,18 +74,18 @@ async def test_schedule_reports_failures(node: Gateway) -> None:
     await put(node, **EVERY | {"queue": "none"})
     node.client.pass_time(0)
     node.client.pass_time(60_000)
-    told = (await ask(node, "GET", URL)).document
-    assert told["last_error"] == {"detail": "There is no such queue", "at": "2023-11-14T22:14:20.000Z"}
-    assert (told["sent"], "last" in told) == (0, False)
+    reported = (await ask(node, "GET", URL)).document
+    assert reported["last_error"] == {"detail": "There is no such queue", "at": "2023-11-14T22:14:20.000Z"}
+    assert (reported["sent"], "last" in reported) == (0, False)
 
 
 async def test_schedule_reports_skipped_and_missed_runs(node: Gateway) -> None:
     await put(node, **EVERY, overlap="skip")
     for _ in range(3):
         node.client.pass_time(60_000)
-    told = (await ask(node, "GET", URL)).document
-    assert (told["sent"], told["skipped"]) == (1, 2)
-    assert told["last_skipped"] == "2023-11-14T22:16:00.000Z"
+    reported = (await ask(node, "GET", URL)).document
+    assert (reported["sent"], reported["skipped"]) == (1, 2)
+    assert reported["last_skipped"] == "2023-11-14T22:16:00.000Z"
     node.client.pass_time(3_600_000)
     assert (await ask(node, "GET", URL))["last_missed"] == "2023-11-14T22:17:00.000Z"
 
@@ -103,15 +103,15 @@ async def test_schedule_list_is_paginated(node: Gateway) -> None:
 async def test_schedule_is_deleted(node: Gateway) -> None:
     await put(node, **EVERY)
     assert (await ask(node, "DELETE", URL)).status == 204
-    for method, wish in (("GET", None), ("DELETE", None), ("PATCH", {"paused": True})):
-        gone = await ask(node, method, URL, wish)
+    for method, params in (("GET", None), ("DELETE", None), ("PATCH", {"paused": True})):
+        gone = await ask(node, method, URL, params)
         assert (gone.status, gone["type"]) == (404, "urn:trimaran:schedule-not-found")
 
 
 async def test_schedule_bodies_may_be_bytes_in_msgpack(node: Gateway) -> None:
     assert (await ask(node, "PUT", URL, EVERY | {"message": {"body": b"\xff"}}, form=MSGPACK)).status == 201
-    told = await ask(node, "GET", URL, Accept=MSGPACK)
-    assert told["message"]["body"] == b"\xff"
+    reported = await ask(node, "GET", URL, Accept=MSGPACK)
+    assert reported["message"]["body"] == b"\xff"
 
 
 NEWS = {"cron": "@daily", "topic": "news", "message": {"body": "x"}}
@@ -184,9 +184,9 @@ async def test_schedule_may_publish_to_a_topic(node: Gateway) -> None:
     await put(node, every_ms=60_000, topic="news", routing_key="sea.calm", message={"body": "tick"})
     node.client.pass_time(0)
     node.client.pass_time(60_000)
-    told = (await ask(node, "GET", URL)).document
-    assert told["last_error"]["detail"] == "There is no such topic"
-    assert (told["topic"], told["routing_key"], "queue" in told) == ("news", "sea.calm", False)
+    reported = (await ask(node, "GET", URL)).document
+    assert reported["last_error"]["detail"] == "There is no such topic"
+    assert (reported["topic"], reported["routing_key"], "queue" in reported) == ("news", "sea.calm", False)
     await node.client.submit(PutTopic("news"), timeout_ms=1000)
     await node.client.submit(PutSubscription("news", "all", "jobs", "sea.*"), timeout_ms=1000)
     node.client.pass_time(60_000)

@@ -47,8 +47,8 @@ class Asked:
         jobs = f"{url}/v1/queues/jobs"
         batch = {"messages": [{"body": str(number)} for number in range(HELD)]}
         self.http.post(f"{jobs}/messages", json=batch, timeout=10).raise_for_status()
-        wish = {"max": HELD, "lease_ms": 3_600_000}
-        got = self.http.post(f"{jobs}/receive", json=wish, timeout=10).json()["messages"]
+        params = {"max": HELD, "lease_ms": 3_600_000}
+        got = self.http.post(f"{jobs}/receive", json=params, timeout=10).json()["messages"]
         self.receipts = [message["receipt"] for message in got]
 
     def ground(self, case: Case) -> None:

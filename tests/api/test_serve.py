@@ -59,9 +59,9 @@ async def test_join_to_a_node_without_a_raft_port_names_the_remedy(tmp_path: Pat
     gateway = Connection(lambda *_: None, lambda _: None)
     gateway.transport = sent = Mock()
     lone._gateways._on_control_request(gateway, MemberChangeRequest(1, "add", "n2", "127.0.0.1:7801"))
-    told = control_response_decoder.decode(sent.write.call_args.args[0][HEADER.size :])
-    assert isinstance(told, MemberChangeResponse)
-    assert (told.code, "start it with --raft" in told.detail) == ("no_raft_port", True)
+    reported = control_response_decoder.decode(sent.write.call_args.args[0][HEADER.size :])
+    assert isinstance(reported, MemberChangeResponse)
+    assert (reported.code, "start it with --raft" in reported.detail) == ("no_raft_port", True)
     lone._closed = True
     lone._lifecycle.close()
 
@@ -71,10 +71,10 @@ def test_nodes_authenticate_each_other_with_the_seal_key(tmp_path: Path) -> None
     make(key)
     make(other)
     n1, n2 = certified(tmp_path, "n1", key), certified(tmp_path, "n2", key)
-    stranger = certified(tmp_path / "other", "n2", other)
+    outsider = certified(tmp_path / "other", "n2", other)
     assert shake_hands(n1.server_context(), n2.client_context())[:2] == ("n2", "n1")
     assert n1.warnings() == [], "it never expires"
-    for server_context, client_context in ((n1, stranger), (stranger, n1)):
+    for server_context, client_context in ((n1, outsider), (outsider, n1)):
         with pytest.raises(ssl.SSLCertVerificationError):
             shake_hands(server_context.server_context(), client_context.client_context())
 

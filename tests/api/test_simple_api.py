@@ -22,8 +22,8 @@ async def test_simple_api_sends_lists_receives_and_acks(node: Gateway) -> None:
 
 async def test_simple_api_lists_messages_in_msgpack(node: Gateway) -> None:
     await ask(node, "POST", "/send_message", {"message": "a"})
-    told = await ask(node, "GET", "/messages", Accept="application/msgpack")
-    assert (told.status, [message["content"] for message in told["messages"]]) == (200, ["a"])
+    reported = await ask(node, "GET", "/messages", Accept="application/msgpack")
+    assert (reported.status, [message["content"] for message in reported["messages"]]) == (200, ["a"])
 
 
 async def test_simple_api_queue_is_empty_on_first_use(node: Gateway) -> None:

@@ -95,11 +95,11 @@ BAD_JSON: list[tuple[str, bytes, str]] = [
 
 @pytest.mark.parametrize(("path", "body", "field"), BAD_JSON, ids=[f"{p}{b[:40]!r}" for p, b, _ in BAD_JSON])
 async def test_bad_json(node: Gateway, path: str, body: bytes, field: str) -> None:
-    asked = len(node.client.asked)
+    requested = len(node.client.asked)
     answer = await ask(node, "POST", "/v1/queues/jobs" + path, body)
     assert (answer.status, answer["field"]) == (400, field)
     assert answer["remedy"]
-    assert len(node.client.asked) == asked
+    assert len(node.client.asked) == requested
 
 
 BAD_MSGPACK: list[tuple[Any, str]] = [

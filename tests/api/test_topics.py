@@ -41,9 +41,9 @@ async def bodies(node: Gateway, queue: str) -> list[str]:
 async def test_publish_reaches_the_queues_of_all_matching_subscriptions(node: Gateway) -> None:
     await prepare(node)
     red = {"body": "a red order", "routing_key": "orders.de", "attributes": {"colour": "red"}, "key": "k"}
-    told = await publish(node, red, {"body": "else"})
-    assert told.status == 201
-    first, second = told["messages"]
+    reported = await publish(node, red, {"body": "else"})
+    assert reported.status == 201
+    first, second = reported["messages"]
     assert [(each["queue"], each["subscription"], each["message_id"]) for each in first["queues"]] == [
         ("red", "s1", 1),
         ("orders", "s2", 1),
@@ -72,9 +72,9 @@ async def test_publish_dry_run_lists_matches_and_explains_the_rest(node: Gateway
     await prepare(node)
     await subscribe(node, "s4", queue="all")
     await ask(node, "DELETE", "/v1/queues/orders")
-    told = await publish(node, {"body": "", "routing_key": "orders"}, {"body": ""}, query="?dry_run=true")
-    assert told.status == 200
-    first, second = told["messages"]
+    reported = await publish(node, {"body": "", "routing_key": "orders"}, {"body": ""}, query="?dry_run=true")
+    assert reported.status == 200
+    first, second = reported["messages"]
     assert first["queues"] == second["queues"] == ["all"]
     assert {each["subscription"]: each.get("why") for each in first["subscriptions"]} == {
         "s1": 'the filter does not match: /colour: wanted ["red"], found nothing',
@@ -100,9 +100,9 @@ async def test_subscriptions_are_created_updated_and_deleted(node: Gateway) -> N
     assert (await subscribe(node, "s1", queue="red", filter=RED)).status == 200
     changed = await subscribe(node, "s1", queue="red", filter={"a": [1]}, filter_on="body")
     assert (changed.status, changed["changed"]) == (200, True)
-    told = await ask(node, "GET", "/v1/topics/t/subscriptions/s1")
-    assert (told["filter"], told["filter_on"], told["queue_exists"]) == ({"a": [1]}, "body", True)
-    assert told["dead_letter_queue"] is None
+    reported = await ask(node, "GET", "/v1/topics/t/subscriptions/s1")
+    assert (reported["filter"], reported["filter_on"], reported["queue_exists"]) == ({"a": [1]}, "body", True)
+    assert reported["dead_letter_queue"] is None
     assert (await subscribe(node, "s1", queue="red", dead_letter_queue="x y")).status == 400
     await subscribe(node, "s1", queue="red", dead_letter_queue="all")
     assert (await ask(node, "GET", "/v1/topics/t/subscriptions/s1"))["dead_letter_queue"] == "all"
@@ -129,8 +129,8 @@ async def test_topics_accept_msgpack_like_json(node: Gateway) -> None:
     put = await ask(node, "PUT", path, {"queue": "red", "filter": RED}, form=MSGPACK)
     assert (put.status, put["filter"]) == (200, RED)
     message = {"body": b"\x00\xff", "attributes": {"colour": "red"}}
-    told = await ask(node, "POST", "/v1/topics/t/messages", message, form=MSGPACK)
-    assert [each["queue"] for each in told["messages"][0]["queues"]] == ["red", "all"]
+    reported = await ask(node, "POST", "/v1/topics/t/messages", message, form=MSGPACK)
+    assert [each["queue"] for each in reported["messages"][0]["queues"]] == ["red", "all"]
 
 
 async def test_publish_rejected_by_a_queue_names_it_and_delivers_nothing(node: Gateway) -> None:
@@ -148,12 +148,12 @@ async def test_publish_rejected_by_a_queue_names_it_and_delivers_nothing(node: G
 async def test_publish_limits(node: Gateway) -> None:
     await prepare(node)
     with patch.object(publishing, "PUBLISH_COPIES_MAX", 1):
-        told = await publish(node, {"body": ""}, {"body": ""})
-        assert (told.status, told["limit"]) == (413, 1)
+        reported = await publish(node, {"body": ""}, {"body": ""})
+        assert (reported.status, reported["limit"]) == (413, 1)
     with patch.object(subscriptions, "PUBLISH_STEPS_MAX", -1):
         assert (await publish(node, {"body": ""})).status == 413
-    told = await publish(node, *[{"body": ""}] * 11, query="?dry_run=true")
-    assert (told.status, told["field"], told["limit"]) == (400, "$.messages", 10)
+    reported = await publish(node, *[{"body": ""}] * 11, query="?dry_run=true")
+    assert (reported.status, reported["field"], reported["limit"]) == (400, "$.messages", 10)
     assert await bodies(node, "all") == []
 
 
@@ -198,10 +198,10 @@ async def test_invalid_topic_requests_are_rejected_and_change_nothing(
     await prepare(node)
     await ask(node, "PUT", "/v1/queues/line.fifo", {"fifo": True})
     before = list(node.client.store.scan(b"b"))
-    told = await ask(node, method, path, content)
-    assert told.status == status, told.document
-    assert told.document.get("field") == field, told.document
-    assert told["remedy"]
+    reported = await ask(node, method, path, content)
+    assert reported.status == status, reported.document
+    assert reported.document.get("field") == field, reported.document
+    assert reported["remedy"]
     assert list(node.client.store.scan(b"b")) == before
     assert await bodies(node, "all") == []
 

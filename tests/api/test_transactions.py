@@ -37,7 +37,7 @@ async def out(node: Gateway) -> str:
 async def test_transaction_acks_and_sends_in_one_entry(node: Gateway, out: str) -> None:
     await send(node, "jobs", *"abcd")
     done, failed, slow, other = await receipts(node, "jobs", lease_ms=10_000)
-    asked, index = len(node.client.asked), node.client.store.last_index
+    requested, index = len(node.client.asked), node.client.store.last_index
     committed = await transact(
         node,
         acks=[{"queue": "jobs", "receipts": [done, other]}],
@@ -47,7 +47,7 @@ async def test_transaction_acks_and_sends_in_one_entry(node: Gateway, out: str) 
     )
     assert (committed.status, committed["acked"], committed["nacked"], committed["extended"]) == (200, 2, 1, 1)
     assert [message["message_id"] for message in committed["sends"][0]["messages"]] == [1, 2]
-    assert (len(node.client.asked), node.client.store.last_index) == (asked + 1, index + 1)
+    assert (len(node.client.asked), node.client.store.last_index) == (requested + 1, index + 1)
     page = (await ask(node, "GET", "/v1/queues/jobs/messages"))["messages"]
     assert [(m["body"], m["state"], m["due"]) for m in page] == [
         ("b", "delayed", "2023-11-14T22:13:25.000Z"),
@@ -83,13 +83,13 @@ async def test_transaction_with_a_stale_receipt_is_rolled_back_and_names_it(node
     await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": gone})
     before = queue_state(node)
     more = {"lease_ms": 60_000} if kind == "extends" else {}
-    asked: dict[str, Any] = {
+    requested: dict[str, Any] = {
         "acks": [{"queue": "jobs", "receipts": [held[2]]}],
         "sends": [{"queue": out, "messages": [{"body": "e"}]}],
     }
-    asked[kind] = [*asked.get(kind, []), {"queue": "jobs", "receipts": [held[0], *gone], **more}]
-    refused = await transact(node, **asked)
-    place = f"$.{kind}[{len(asked[kind]) - 1}].receipts"
+    requested[kind] = [*requested.get(kind, []), {"queue": "jobs", "receipts": [held[0], *gone], **more}]
+    refused = await transact(node, **requested)
+    place = f"$.{kind}[{len(requested[kind]) - 1}].receipts"
     assert (refused.status, refused["type"]) == (409, "urn:trimaran:stale-receipt")
     assert refused["stale"] == [f"{place}[1]", f"{place}[2]"]
     assert refused["field"] == f"{place}[1]"
@@ -218,11 +218,11 @@ def sends(count: int, queue: str = "jobs") -> dict[str, Any]:
 async def test_invalid_transaction_is_rejected_and_changes_nothing(
     node: Gateway, steps: Any, field: str, limit: int | None
 ) -> None:
-    asked = len(node.client.asked)
+    requested = len(node.client.asked)
     refused = await ask(node, "POST", "/v1/transactions", steps)
     assert (refused.status, refused["field"], refused.document.get("limit")) == (400, field, limit)
     assert refused["remedy"]
-    assert len(node.client.asked) == asked
+    assert len(node.client.asked) == requested
 
 
 async def test_transaction_accepts_the_maximum_number_of_messages(node: Gateway) -> None:

@@ -51,15 +51,15 @@ async def ask(
     async with gateway.http.request(method, path, data=data, headers=headers) as response:
         body = await response.read()
         kind = response.headers.get("Content-Type", "")
-        told = body if kind not in (JSON, MSGPACK, PROBLEM) else None
+        reported = body if kind not in (JSON, MSGPACK, PROBLEM) else None
         if method == "HEAD":
-            told = None
+            reported = None
         elif kind in (JSON, PROBLEM):
-            told = msgspec.json.decode(body)
-            _validate(method, path, response.status, kind, told)
+            reported = msgspec.json.decode(body)
+            _validate(method, path, response.status, kind, reported)
         elif kind == MSGPACK:
-            told = msgspec.msgpack.decode(body)
-        return Answer(response.status, response.headers, told)
+            reported = msgspec.msgpack.decode(body)
+        return Answer(response.status, response.headers, reported)
 
 
 def _validate(method: str, path: str, status: int, kind: str, told: Any) -> None:

@@ -72,22 +72,22 @@ async def test_json_protocol_is_served_at_any_path(node: Gateway, path: str) -> 
 
 @pytest.mark.parametrize("path", ["/", "/000000000000/", "/any/path/at/all"])
 async def test_query_protocol_is_served_at_any_unused_path(node: Gateway, path: str) -> None:
-    asked = urlencode(LIST)
+    requested = urlencode(LIST)
     for answer in (
         await fetch(node, "POST", path, data=LIST),
-        await fetch(node, "GET", f"{path}?{asked}"),
-        await fetch(node, "POST", f"{path}?{asked}"),
+        await fetch(node, "GET", f"{path}?{requested}"),
+        await fetch(node, "POST", f"{path}?{requested}"),
     ):
         assert answer[:2] == (200, "text/xml")
         assert len(ElementTree.fromstring(answer[2]).findall(f".//{NAMESPACE}QueueUrl")) == 1
 
 
 async def test_queue_path_implies_the_queue_url(node: Gateway) -> None:
-    asked = {"Action": "SendMessage", "Version": "2012-11-05", "MessageBody": "a b+c"}
-    assert (await fetch(node, "POST", "/000000000000/jobs", data=asked))[0] == 200
+    requested = {"Action": "SendMessage", "Version": "2012-11-05", "MessageBody": "a b+c"}
+    assert (await fetch(node, "POST", "/000000000000/jobs", data=requested))[0] == 200
     got = await fetch(node, "POST", "/000000000000/jobs?Action=ReceiveMessage&Version=2012-11-05")
     assert ElementTree.fromstring(got[2]).findtext(f".//{NAMESPACE}Body") == "a b+c"
-    other = asked | {"QueueUrl": "http://a/0/nope"}
+    other = requested | {"QueueUrl": "http://a/0/nope"}
     assert (await fetch(node, "POST", "/000000000000/jobs", data=other))[0] == 400
 
 
@@ -184,9 +184,9 @@ async def test_echoed_input_is_valid_xml(node: Gateway, asked: bytes) -> None:
 
 
 async def test_oversized_form_is_rejected(node: Gateway) -> None:
-    asked, headers = b"Action=SendMessage&QueueUrl=jobs&MessageBody=", {"Content-Type": FORM}
-    assert (await fetch(node, "POST", "/", data=asked + b"%41" * MESSAGE_BYTES_MAX, headers=headers))[0] == 200
-    status, _, body = await fetch(node, "POST", "/", data=asked + b"%41" * (FORM_BYTES_MAX // 3), headers=headers)
+    requested, headers = b"Action=SendMessage&QueueUrl=jobs&MessageBody=", {"Content-Type": FORM}
+    assert (await fetch(node, "POST", "/", data=requested + b"%41" * MESSAGE_BYTES_MAX, headers=headers))[0] == 200
+    status, _, body = await fetch(node, "POST", "/", data=requested + b"%41" * (FORM_BYTES_MAX // 3), headers=headers)
     assert status == 413
     refusal = ElementTree.fromstring(body)
     assert refusal.findtext(f".//{NAMESPACE}Code") == "RequestEntityTooLarge"

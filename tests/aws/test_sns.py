@@ -38,9 +38,9 @@ def text(value: str, kind: str = "String") -> dict[str, str]:
 
 async def test_topic_is_created_found_described_and_deleted(aws: Aws) -> None:
     tags = [{"Key": "ManagedBy", "Value": "Celery/Kombu"}, {"Key": "empty", "Value": ""}]
-    asked = {"Name": "a", "Attributes": {"DisplayName": "A", "FifoTopic": "false"}, "Tags": tags}
-    assert await aws.sns("CreateTopic", **asked) == {"TopicArn": ARN + "a"}
-    assert await aws.sns("CreateTopic", **asked) == {"TopicArn": ARN + "a"}
+    requested = {"Name": "a", "Attributes": {"DisplayName": "A", "FifoTopic": "false"}, "Tags": tags}
+    assert await aws.sns("CreateTopic", **requested) == {"TopicArn": ARN + "a"}
+    assert await aws.sns("CreateTopic", **requested) == {"TopicArn": ARN + "a"}
     assert await aws.sns("CreateTopic", Name="a") == {"TopicArn": ARN + "a"}
     assert await aws.sns("CreateTopic", Name="a", Tags=tags[:1]) == {"TopicArn": ARN + "a"}
     more_tags = [*tags, {"Key": "b", "Value": ""}]
@@ -124,8 +124,8 @@ async def test_subscription_is_created_once_described_changed_and_deleted(aws: A
     assert arn.startswith(NEWS + ":")
     for differs in ({"RawMessageDelivery": "true"}, {"FilterPolicyScope": "MessageBody"}, {"FilterPolicy": ""}):
         error_text = "Invalid parameter: Attributes Reason: Subscription already exists with different attributes"
-        asked = {"TopicArn": NEWS, "Protocol": "sqs", "Endpoint": JOBS, "Attributes": differs}
-        assert await refused(aws.sns, "Subscribe", **asked) == (400, "InvalidParameter", error_text)
+        requested = {"TopicArn": NEWS, "Protocol": "sqs", "Endpoint": JOBS, "Attributes": differs}
+        assert await refused(aws.sns, "Subscribe", **requested) == (400, "InvalidParameter", error_text)
     shown = {
         "SubscriptionArn": arn,
         "TopicArn": NEWS,
@@ -175,15 +175,19 @@ async def test_subscription_is_created_once_described_changed_and_deleted(aws: A
 
 async def test_fifo_queue_cannot_subscribe_to_a_standard_topic(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})
-    asked = {"TopicArn": NEWS, "Protocol": "sqs", "Endpoint": QUEUE + "jobs.fifo"}
+    requested = {"TopicArn": NEWS, "Protocol": "sqs", "Endpoint": QUEUE + "jobs.fifo"}
     error_text = "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
-    assert await refused(aws.sns, "Subscribe", **asked) == (400, "InvalidParameter", f"Invalid parameter: {error_text}")
+    assert await refused(aws.sns, "Subscribe", **requested) == (
+        400,
+        "InvalidParameter",
+        f"Invalid parameter: {error_text}",
+    )
 
 
 async def test_missing_topic_is_reported_before_other_errors(aws: Aws) -> None:
     for protocol, endpoint in (("sms", "+1234567890"), ("sqs", "http://a/0/jobs"), ("x", "y")):
-        asked = {"TopicArn": ARN + "none", "Protocol": protocol, "Endpoint": endpoint}
-        assert await refused(aws.sns, "Subscribe", **asked) == (404, "NotFound", "Topic does not exist")
+        requested = {"TopicArn": ARN + "none", "Protocol": protocol, "Endpoint": endpoint}
+        assert await refused(aws.sns, "Subscribe", **requested) == (404, "NotFound", "Topic does not exist")
 
 
 async def test_subscription_may_precede_its_queue(aws: Aws) -> None:
@@ -247,9 +251,9 @@ async def test_concurrent_subscription_change_is_not_overwritten(aws: Aws, monke
         return reply
 
     monkeypatch.setattr(client, "submit", overtaken)
-    asked = {"SubscriptionArn": arn, "AttributeName": "FilterPolicy", "AttributeValue": '{"a": ["b"]}'}
-    assert (await refused(aws.sns, "SetSubscriptionAttributes", **asked))[:2] == (503, "ServiceUnavailable")
-    await aws.sns("SetSubscriptionAttributes", **asked)  # as SDKs do
+    requested = {"SubscriptionArn": arn, "AttributeName": "FilterPolicy", "AttributeValue": '{"a": ["b"]}'}
+    assert (await refused(aws.sns, "SetSubscriptionAttributes", **requested))[:2] == (503, "ServiceUnavailable")
+    await aws.sns("SetSubscriptionAttributes", **requested)  # as SDKs do
     shown = (await aws.sns("GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"]
     assert (shown["RawMessageDelivery"], shown["FilterPolicy"]) == ("true", '{"a": ["b"]}')
 
@@ -427,14 +431,14 @@ async def test_fifo_topic_keeps_order_and_deduplicates(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="jobs.fifo", Attributes=queue)
     await aws.sns("CreateTopic", Name="news.fifo", Attributes={"FifoTopic": "true"})
     await aws.subscribe("jobs.fifo", "news.fifo", RawMessageDelivery="true")
-    asked = {"TopicArn": ARN + "news.fifo", "Message": "1", "MessageGroupId": "g"}
+    requested = {"TopicArn": ARN + "news.fifo", "Message": "1", "MessageGroupId": "g"}
     missing = (
         "Invalid parameter: The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId "
         "provided explicitly"
     )
-    assert await refused(aws.sns, "Publish", **asked) == (400, "InvalidParameter", missing)
-    first = await aws.sns("Publish", **asked, MessageDeduplicationId="x")
-    second = await aws.sns("Publish", **asked, MessageDeduplicationId="x")
+    assert await refused(aws.sns, "Publish", **requested) == (400, "InvalidParameter", missing)
+    first = await aws.sns("Publish", **requested, MessageDeduplicationId="x")
+    second = await aws.sns("Publish", **requested, MessageDeduplicationId="x")
     assert (second["MessageId"], second["SequenceNumber"]) == (first["MessageId"], first["SequenceNumber"])
     assert len(first["SequenceNumber"]) == 20
     entries = [
@@ -450,7 +454,7 @@ async def test_fifo_topic_keeps_order_and_deduplicates(aws: Aws) -> None:
         AttributeValue="true",
     )
     await aws.sns("PublishBatch", **batch)
-    await aws.sns("Publish", **(asked | {"Message": "3"}))
+    await aws.sns("Publish", **(requested | {"Message": "3"}))
     got = await aws.receive("jobs.fifo")
     assert [(each["Body"], each["Attributes"]["MessageGroupId"]) for each in got] == [
         ("1", "g"),
@@ -466,9 +470,9 @@ async def test_fifo_topics_deduplicate_independently_of_each_other_and_by_group(
         await aws.sns("CreateTopic", Name=topic, Attributes={"FifoTopic": "true", "FifoThroughputScope": scope})
         await aws.subscribe("audit", topic)
     ids = [
-        (await aws.sns("Publish", **asked, Message="m", MessageDeduplicationId="order-7"))["MessageId"]
+        (await aws.sns("Publish", **requested, Message="m", MessageDeduplicationId="order-7"))["MessageId"]
         for topic in ("a.fifo", "b.fifo")
-        for asked in ({"TopicArn": ARN + topic, "MessageGroupId": group} for group in ("eu", "us", "eu"))
+        for requested in ({"TopicArn": ARN + topic, "MessageGroupId": group} for group in ("eu", "us", "eu"))
     ]
     assert ids == [ids[0]] * 3 + [ids[3], ids[4], ids[3]]
     assert [json.loads(each["Body"])["MessageId"] for each in await aws.receive("audit")] == [ids[0], ids[3], ids[4]]
@@ -559,8 +563,8 @@ async def test_unavailable_cluster_returns_a_retryable_error(aws: Aws) -> None:
     }
     for action in SNS.shapes.keys() - {"ConfirmSubscription"}:
         wanted = models.service("sns").operation_model(action).input_shape.members
-        asked = {name: value for name, value in given.items() if name in wanted}
-        assert (await refused(aws.sns, action, **asked))[:2] == (503, "ServiceUnavailable"), action
+        requested = {name: value for name, value in given.items() if name in wanted}
+        assert (await refused(aws.sns, action, **requested))[:2] == (503, "ServiceUnavailable"), action
 
 
 # --- the documentation ------------------------------------------------------------------------------------------------

@@ -151,8 +151,8 @@ async def test_body_is_not_hashed_if_the_message_has_a_deduplication_id(
     sqs_json: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await sqs_json("CreateQueue", QueueName="q.fifo", Attributes={"FifoQueue": "true"})
-    asked = {"MessageGroupId": "g", "MessageDeduplicationId": "d"}
-    await sqs_json("SendMessage", QueueUrl="q.fifo", MessageBody="a", **asked)
+    requested = {"MessageGroupId": "g", "MessageDeduplicationId": "d"}
+    await sqs_json("SendMessage", QueueUrl="q.fifo", MessageBody="a", **requested)
     monkeypatch.delattr("hashlib.sha256")
     answer = await sqs_json("ReceiveMessage", QueueUrl="q.fifo", AttributeNames=["All"])
     assert answer["Messages"][0]["Attributes"]["MessageDeduplicationId"] == "d"
@@ -286,15 +286,15 @@ async def test_attributes_count_towards_maximum_message_size(sqs: Caller) -> Non
     attributes = {"k": {"DataType": "String", "StringValue": "x"}}
     room = 1024 - len("kStringx")
     for size in (room + 1, room):
-        asked = {"MessageBody": "a" * size, "MessageAttributes": attributes}
-        batch = await sqs("SendMessageBatch", QueueUrl="small", Entries=[{"Id": "1"} | asked])
+        requested = {"MessageBody": "a" * size, "MessageAttributes": attributes}
+        batch = await sqs("SendMessageBatch", QueueUrl="small", Entries=[{"Id": "1"} | requested])
         assert ("Failed" in batch) == (size > room)
         if size > room:
             error_text = "One or more parameters are invalid. Reason: Message must be shorter than 1024 bytes."
-            result = await refused(sqs, "SendMessage", QueueUrl="small", **asked)
+            result = await refused(sqs, "SendMessage", QueueUrl="small", **requested)
             assert result == (400, "InvalidParameterValue", error_text)
         else:
-            await sqs("SendMessage", QueueUrl="small", **asked)
+            await sqs("SendMessage", QueueUrl="small", **requested)
 
 
 async def test_sdk_retry_of_a_partly_oversized_batch_sends_once(sqs: Caller) -> None:

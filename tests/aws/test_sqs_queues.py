@@ -140,8 +140,8 @@ async def test_redrive_allow_policy_restricts_source_queues(sqs: Caller) -> None
     allow = json.dumps({"redrivePermission": "byQueue", "sourceQueueArns": [ARN + "friend"]})
     await sqs("CreateQueue", QueueName="dead", Attributes={"RedriveAllowPolicy": allow})
     await sqs("CreateQueue", QueueName="friend", Attributes={"RedrivePolicy": policy})
-    for action, asked in (("CreateQueue", {"QueueName": "other"}), ("SetQueueAttributes", {"QueueUrl": "jobs"})):
-        assert await refused(sqs, action, **asked, Attributes={"RedrivePolicy": policy}) == (
+    for action, requested in (("CreateQueue", {"QueueName": "other"}), ("SetQueueAttributes", {"QueueUrl": "jobs"})):
+        assert await refused(sqs, action, **requested, Attributes={"RedrivePolicy": policy}) == (
             400,
             "InvalidParameterValue",
             "The RedriveAllowPolicy of the dead letter queue does not allow this source queue.",
@@ -195,8 +195,8 @@ async def test_zero_visibility_timeout_makes_a_message_visible_immediately(sqs: 
 async def test_fifo_attributes_read_back(sqs: Caller) -> None:
     given = {"FifoQueue": "true", "ContentBasedDeduplication": "true", "DeduplicationScope": "messageGroup"}
     await sqs("CreateQueue", QueueName="q.fifo", Attributes=given)
-    asked = [*given, "FifoThroughputLimit"]
-    shown = await sqs("GetQueueAttributes", QueueUrl="q.fifo", AttributeNames=asked)
+    requested = [*given, "FifoThroughputLimit"]
+    shown = await sqs("GetQueueAttributes", QueueUrl="q.fifo", AttributeNames=requested)
     assert shown["Attributes"] == given | {"FifoThroughputLimit": "perQueue"}
     assert await sqs("CreateQueue", QueueName="q.fifo", Attributes=given)
     await sqs("SetQueueAttributes", QueueUrl="q.fifo", Attributes={"DeduplicationScope": "queue", "FifoQueue": "true"})
@@ -326,7 +326,7 @@ async def test_missing_queue_is_reported_by_every_action(sqs: Caller) -> None:
     missing = (400, "AWS.SimpleQueueService.NonExistentQueue", words)
     handle = "bad"  # the missing queue is reported first
     for url in ("http://a/0/nope", "http://a/0/no such queue", ""):
-        for action, asked in {
+        for action, requested in {
             "GetQueueAttributes": {},
             "SetQueueAttributes": {"Attributes": {"DelaySeconds": "1"}},
             "ListDeadLetterSourceQueues": {},
@@ -340,7 +340,7 @@ async def test_missing_queue_is_reported_by_every_action(sqs: Caller) -> None:
             "ChangeMessageVisibility": {"ReceiptHandle": handle, "VisibilityTimeout": 1},
             "ChangeMessageVisibilityBatch": {"Entries": [{"Id": "a", "ReceiptHandle": handle, "VisibilityTimeout": 1}]},
         }.items():
-            assert await refused(sqs, action, QueueUrl=url, **asked) == missing, action
+            assert await refused(sqs, action, QueueUrl=url, **requested) == missing, action
     for name in ("nope", "no such queue", ""):
         assert await refused(sqs, "GetQueueUrl", QueueName=name) == missing
 

@@ -90,8 +90,8 @@ async def test_long_poll_returns_empty_when_the_gateway_stops(sqs: Caller) -> No
 
 
 async def test_visibility_timeout_defaults_to_the_queue_attribute(sqs: Caller) -> None:
-    for asked, lease_ms in (({}, 0), ({"VisibilityTimeout": 7}, 7_000), ({"VisibilityTimeout": 0}, 1)):
-        await receive(sqs, **asked)
+    for requested, lease_ms in (({}, 0), ({"VisibilityTimeout": 7}, 7_000), ({"VisibilityTimeout": 0}, 1)):
+        await receive(sqs, **requested)
         operation = sqs.gateway.client.asked[-1]
         assert isinstance(operation, Receive)
         assert (operation.lease_ms, operation.messages_max, operation.wait_ms) == (lease_ms, 1, -1)

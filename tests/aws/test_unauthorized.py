@@ -72,7 +72,7 @@ async def assert_rejected(node: Gateway, method: str, target: str, code: str, **
 
 @pytest.mark.parametrize(("service", "action"), ACTIONS)
 async def test_unsigned_request_is_rejected_for_every_action(node: Gateway, service: str, action: str) -> None:
-    asked = f"Action={action}&Version={VERSIONS[service]}&QueueUrl=jobs&QueueName=jobs&TopicArn={TOPIC}"
+    requested = f"Action={action}&Version={VERSIONS[service]}&QueueUrl=jobs&QueueName=jobs&TopicArn={TOPIC}"
     claim = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/{STALE[:8]}/x/{service}/aws4_request, SignedHeaders=host, Signature="
     for headers, code in (
         ({}, "MissingAuthenticationToken"),
@@ -81,9 +81,9 @@ async def test_unsigned_request_is_rejected_for_every_action(node: Gateway, serv
         ({"Authorization": basic(KEY_ID, SECRET)}, "IncompleteSignature"),
         ({"Authorization": "", "X-Amz-Date": STALE}, "IncompleteSignature"),
     ):
-        await assert_rejected(node, "GET", f"/?{asked}", code, headers=headers)
-        await assert_rejected(node, "GET", f"/000000000000/jobs?{asked}", code, headers=headers)
-        await assert_rejected(node, "POST", "/", code, data=asked, headers=headers | IN_FORM)
+        await assert_rejected(node, "GET", f"/?{requested}", code, headers=headers)
+        await assert_rejected(node, "GET", f"/000000000000/jobs?{requested}", code, headers=headers)
+        await assert_rejected(node, "POST", "/", code, data=requested, headers=headers | IN_FORM)
         if service == "sqs":
             shape = {"SignatureDoesNotMatch": "InvalidSignature"}.get(code, code)
             named = headers | {"X-Amz-Target": f"AmazonSQS.{action}"}
@@ -106,10 +106,10 @@ PRESIGNED = "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-SignedHeaders=host"
     ],
 )
 async def test_signature_lookalike_in_the_query_is_rejected(node: Gateway, query: str, code: str) -> None:
-    asked = "Action=PurgeQueue&Version=2012-11-05&QueueUrl=jobs"
-    await assert_rejected(node, "GET", f"/?{asked}&{query}", code)
-    await assert_rejected(node, "POST", f"/?{query}", code, data=asked, headers=IN_FORM)
-    await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data=f"{asked}&{query}", headers=IN_FORM)
+    requested = "Action=PurgeQueue&Version=2012-11-05&QueueUrl=jobs"
+    await assert_rejected(node, "GET", f"/?{requested}&{query}", code)
+    await assert_rejected(node, "POST", f"/?{query}", code, data=requested, headers=IN_FORM)
+    await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data=f"{requested}&{query}", headers=IN_FORM)
 
 
 @pytest.mark.parametrize(("method", "path"), sorted(key for key, right in RIGHTS.items() if right is not Right.OPEN))
@@ -303,8 +303,8 @@ async def test_topic_and_queue_with_the_same_name_are_independent(node: Gateway)
     entry = "SendMessageBatchRequestEntry.1.Id=1&SendMessageBatchRequestEntry.1.MessageBody=b"
     sent = signed(node, "GET", f"/jobs?Action=SendMessageBatch&Version=2012-11-05&{entry}", **once)
     assert (await send_signed(node, sent))[0] == 200
-    for asked in ("Action=CreateTopic&Name=jobs", f"Action=Publish&TopicArn={TOPIC}&Message=c"):
-        sent = signed(node, "GET", f"/?{asked}&Version=2010-03-31", service="sns", **once)
+    for requested in ("Action=CreateTopic&Name=jobs", f"Action=Publish&TopicArn={TOPIC}&Message=c"):
+        sent = signed(node, "GET", f"/?{requested}&Version=2010-03-31", service="sns", **once)
         assert (await send_signed(node, sent))[0] == 200
 
 
@@ -356,11 +356,11 @@ async def test_keyless_mode_rejects_changes_by_get() -> None:
     async with gateway() as node:
         await Caller(node, in_json=True)("CreateQueue", QueueName="jobs")
         for service, action in ACTIONS:
-            asked = f"/?Action={action}&Version={VERSIONS[service]}&QueueUrl=jobs&QueueName=jobs&TopicArn={TOPIC}"
+            requested = f"/?Action={action}&Version={VERSIONS[service]}&QueueUrl=jobs&QueueName=jobs&TopicArn={TOPIC}"
             if action.startswith(("Get", "List")):
-                assert "AccessDenied" not in (await fetch(node, "GET", asked))[1]
+                assert "AccessDenied" not in (await fetch(node, "GET", requested))[1]
                 continue
-            for target in (asked, f"{asked}&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Signature=0"):
+            for target in (requested, f"{requested}&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Signature=0"):
                 await assert_rejected(node, "GET", target, "AccessDenied")
         assert (await send_signed(node, signed(node, "GET", f"/jobs?{SEND}")))[0] == 200, "no page can sign in a header"
 

@@ -197,8 +197,8 @@ class Run:
 
     async def _episode(self, fleet: Fleet, load: Load, faults: list[Fault]) -> None:
         begun_s, operations = time.monotonic(), sum(load.history.answers.values())
-        told = [await fault.inject() for fault in faults]
-        episode = Episode([fault.name for fault in faults], "; ".join(told), begun_s)
+        reported = [await fault.inject() for fault in faults]
+        episode = Episode([fault.name for fault in faults], "; ".join(reported), begun_s)
         self.episodes.append(episode)
         least_s, most_s = max(fault.hold_s for fault in faults)
         await self._wait(load, least_s / 2 if self.plan.once else self.rng.uniform(least_s, most_s))
@@ -208,7 +208,7 @@ class Run:
         repairs = [await fault.await_repair() for fault in faults]
         await fleet.recovered()
         episode.recovered_s = time.monotonic() - healed_s
-        episode.told = "; ".join(filter(None, [*told, *repairs]))
+        episode.told = "; ".join(filter(None, [*reported, *repairs]))
         for fault in faults:
             for name in fault.hit:
                 fleet.may_exit(name, may=False)

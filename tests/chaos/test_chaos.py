@@ -43,7 +43,7 @@ def test_fault_order_covers_all_families_and_pairs_compatible_faults() -> None:
 
 
 def test_log_check_finds_defects_that_a_restart_would_hide() -> None:
-    said = [
+    output = [
         '{"event": "storage failed", "error": "StorageFailure: EIO", "level": "critical"}',
         '{"event": "shard failed", "error": "BrokenInvariantError: entry 1", "level": "critical"}',
         '{"event": "shard failed", "error": "BrokenInvariantError: entry 1", "level": "critical"}',
@@ -51,7 +51,7 @@ def test_log_check_finds_defects_that_a_restart_would_hide() -> None:
         "Fatal Python error: Segmentation fault",
         "  File trimaran/node/gateway.py, line 1",
     ]
-    assert forbidden_events("\n".join(said)) == [
+    assert forbidden_events("\n".join(output)) == [
         "shard failed: BrokenInvariantError: entry 1",
         "Fatal Python error: Segmentation fault",
     ]

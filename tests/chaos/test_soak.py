@@ -69,4 +69,4 @@ def test_soak_detects_growth_in_latency_memory_and_disk_use(
     samples = [Sample(cycle, size, size, [100e6], [0.01]) for cycle in range(3) for size in (6 << 30, 0)]
     for place in places:
         samples[place] = samples[place]._replace(**change)
-    assert [said.partition(":")[0] for said, is_fine in judge(samples) if not is_fine] == [finding]
+    assert [output.partition(":")[0] for output, is_fine in judge(samples) if not is_fine] == [finding]

@@ -102,11 +102,11 @@ def test_failover_bench_timeline_follows_the_election_winner(tmp_path: Path) -> 
     }
     for node in nodes:
         node.log.parent.mkdir()
-        told = [
+        reported = [
             json.dumps({"node": node.name, "timestamp": f"2026-01-01T00:00:01.{int(1000 * ms):06}Z", **line})
             for ms, line in lines[node.name]
         ]
-        node.log.write_text("\n".join(["an older line", *told, '{"half a li']))
+        node.log.write_text("\n".join(["an older line", *reported, '{"half a li']))
     logs = {node.name: len("an older line\n") for node in nodes}
     found = timeline(nodes, logs, "n1", 1767225601.0)
     assert list(found.values()) == [10, 20, 22, 25, 30, 31]

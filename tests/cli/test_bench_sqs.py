@@ -20,8 +20,8 @@ async def test_bench_sqs_does_the_same_work_through_both_apis(
 ) -> None:
     async with gateway() as node:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
-        asked = ["bench", "sqs", "-n", "25", "--rounds", "2", "-c", "4", "--body-bytes", "100"]
-        assert await asyncio.to_thread(run, [*asked, "--json"]) == 0
+        requested = ["bench", "sqs", "-n", "25", "--rounds", "2", "-c", "4", "--body-bytes", "100"]
+        assert await asyncio.to_thread(run, [*requested, "--json"]) == 0
         figures = msgspec.convert(json.loads(capsys.readouterr().out)["figures"], list[Figure])
         assert {(each.face, each.workload) for each in figures} == {
             (face, workload) for face in ("native", "sqs") for workload in WORKLOADS
@@ -31,10 +31,10 @@ async def test_bench_sqs_does_the_same_work_through_both_apis(
             assert found[face, "send"] == (50, 50)
             assert found[face, "send 10"] == (50, 6)
             assert found[face, "receive + delete"][1] >= 100
-        assert await asyncio.to_thread(run, asked) == 0
-        said = capsys.readouterr()
-        assert "SQS reaches" in said.out
-        assert "round 2 of 2: sqs, 10 at a time" in said.err
+        assert await asyncio.to_thread(run, requested) == 0
+        output = capsys.readouterr()
+        assert "SQS reaches" in output.out
+        assert "round 2 of 2: sqs, 10 at a time" in output.err
         assert [queue["queue"] for queue in (await (await node.http.get("/v1/queues")).json())["queues"]] == []
 
 
@@ -46,11 +46,11 @@ async def test_bench_sqs_reports_no_results_after_a_violated_guarantee(
     monkeypatch.setattr("trimaran.cli.loadgen.sqs.SILENCE_MAX_S", 0.3)
 
     async def answer(request: web.Request) -> web.Response:
-        wish = await request.json()
+        params = await request.json()
         match request.headers["X-Amz-Target"]:
             case "AmazonSQS.SendMessage":
-                copies = {"loses": 0, "doubles": 2}[breaks] if wish["MessageBody"].startswith("00000003") else 1
-                waiting.extend([wish["MessageBody"]] * copies)
+                copies = {"loses": 0, "doubles": 2}[breaks] if params["MessageBody"].startswith("00000003") else 1
+                waiting.extend([params["MessageBody"]] * copies)
             case "AmazonSQS.ReceiveMessage" if waiting:
                 body = waiting.pop(0)
                 return web.json_response({"Messages": [{"Body": body, "ReceiptHandle": body}]})

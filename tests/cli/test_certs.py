@@ -37,12 +37,12 @@ def contents(directory: Path) -> dict[Path, bytes]:
 
 
 def test_certs_are_accepted_by_a_node_and_keys_are_private(trimaran: Trimaran, tmp_path: Path) -> None:
-    code, said, _ = trimaran("certs", "init")
-    assert (code, "keep it off the nodes" in said) == (0, True)
-    code, said, _ = trimaran("certs", "issue", "n1", "n_2", "--host", "box.example", "--host", "10.0.0.1")
+    code, output, _ = trimaran("certs", "init")
+    assert (code, "keep it off the nodes" in output) == (0, True)
+    code, output, _ = trimaran("certs", "issue", "n1", "n_2", "--host", "box.example", "--host", "10.0.0.1")
     assert code == 0
-    assert "copy trimaran-certs/n1 to that node only" in said
-    assert 'cert = "/etc/trimaran/tls/node.crt"' in said
+    assert "copy trimaran-certs/n1 to that node only" in output
+    assert 'cert = "/etc/trimaran/tls/node.crt"' in output
     for node in ("n1", "n_2"):
         place = tmp_path / "trimaran-certs" / node
         assert {path.name for path in place.iterdir()} == {"ca.crt", "node.crt", "node.key", "seal.key"}
@@ -57,10 +57,10 @@ def test_certs_are_overwritten_only_on_request(trimaran: Trimaran, tmp_path: Pat
     trimaran("certs", "init")
     trimaran("certs", "issue", "n2")
     before = contents(tmp_path)
-    code, _, said = trimaran("certs", "init")
-    assert (code, "ca.key exists" in said) == (1, True)
-    code, _, said = trimaran("certs", "issue", "n1", "n2")
-    assert (code, "n2/node.crt exists" in said, "--replace" in said) == (1, True, True)
+    code, _, output = trimaran("certs", "init")
+    assert (code, "ca.key exists" in output) == (1, True)
+    code, _, output = trimaran("certs", "issue", "n1", "n2")
+    assert (code, "n2/node.crt exists" in output, "--replace" in output) == (1, True, True)
     assert contents(tmp_path) == before, "not even n1 was made"
     assert trimaran("certs", "issue", "n2", "--replace")[0] == 0
     changed = {path.name for path, content in contents(tmp_path).items() if content != before[path]}
@@ -99,12 +99,12 @@ def test_certs_reject_an_invalid_host_and_a_mismatched_ca_key(trimaran: Trimaran
 def test_certs_show_prints_names_issuers_and_expiry(trimaran: Trimaran) -> None:
     trimaran("certs", "init")
     trimaran("certs", "issue", "n1", "--host", "box.example", "--days", "20")
-    code, out, said = trimaran("certs", "show", "--json")
+    code, out, output = trimaran("certs", "show", "--json")
     authority, node = json.loads(out)["certificates"]
     assert (code, authority["authority"], node["authority"]) == (0, True, False)
     assert (node["name"], node["hosts"], node["days_left"]) == ("n1", ["n1", "box.example"], 19)
     assert node["signed_by"] == authority["signed_by"] == authority["name"]
-    assert said == "trimaran: trimaran-certs/n1/node.crt expires in 19 days\n"
+    assert output == "trimaran: trimaran-certs/n1/node.crt expires in 19 days\n"
     assert "box.example" in trimaran("certs", "show")[1]
     assert (
         json.loads(trimaran("certs", "show", "trimaran-certs/n1/node.crt", "--json")[1])["certificates"][0]["signed_by"]
@@ -116,10 +116,10 @@ def test_certs_expiry_is_shown_and_never_exceeds_the_cas(trimaran: Trimaran, tmp
     directory, long_ago = tmp_path / "trimaran-certs", datetime.now(UTC) - timedelta(days=100)
     create_ca(directory, days=90, now=long_ago)
     issue(directory, ["n1"], days=1000, now=long_ago)
-    code, out, said = trimaran("certs", "show", "--json")
+    code, out, output = trimaran("certs", "show", "--json")
     authority, node = json.loads(out)["certificates"]
     assert authority["expires"] == node["expires"]
-    assert (code, "n1/node.crt has expired" in said) == (1, True)
+    assert (code, "n1/node.crt has expired" in output) == (1, True)
     with pytest.raises(CertificateError, match="the CA in .* has expired"):
         issue(directory, ["n2"])
 
@@ -135,14 +135,14 @@ def test_renewal_keeps_each_nodes_host_names(trimaran: Trimaran, gone: str | Non
     trimaran("certs", "issue", "n2", "--host", "10.0.0.2")
     if gone:
         Path("trimaran-certs", gone).rename("elsewhere")
-    code, said, _ = trimaran("certs", "issue", "n1", "n2", "--replace")
-    assert (code, "a.example, ::1" in said) == (0, True)
+    code, output, _ = trimaran("certs", "issue", "n1", "n2", "--replace")
+    assert (code, "a.example, ::1" in output) == (0, True)
     assert hosts("trimaran-certs/n1/node.crt") == ["n1", "a.example", "::1"]
     assert hosts("trimaran-certs/n2/node.crt") == ["n2", "10.0.0.2"]
     trimaran("certs", "issue", "n1", "--replace", "--host", "b.example", "--remove-host", "0::1")
     assert hosts("trimaran-certs/n1/node.crt") == ["n1", "a.example", "b.example"]
-    code, _, said = trimaran("certs", "issue", "n1", "--replace", "--remove-host", "typo.example")
-    assert (code, "has this host name" in said) == (1, True)
+    code, _, output = trimaran("certs", "issue", "n1", "--replace", "--remove-host", "typo.example")
+    assert (code, "has this host name" in output) == (1, True)
 
 
 def test_authority_rotation_keeps_the_seal_key_and_host_names(trimaran: Trimaran) -> None:

@@ -20,24 +20,24 @@ def test_cluster_command_explains_a_missing_leader_and_an_unreachable_node(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nodes = [NodeStatus("n2", "b:1", True, trouble=WAITS), NodeStatus("n3", "c:1", False, trouble=SHUT_OUT)]
-    told = msgspec.to_builtins(Status("n2", nodes, [ShardStatus(0, None, 0, 1, 1, WAITS)]))
+    reported = msgspec.to_builtins(Status("n2", nodes, [ShardStatus(0, None, 0, 1, 1, WAITS)]))
 
     class Scripted:
         def __init__(self, url: str) -> None: ...
 
         def request(self, method: str, path: str) -> Any:
-            return told
+            return reported
 
     monkeypatch.setattr(cli_cluster, "Client", Scripted)
     assert run(["cluster"]) == 1
-    said = capsys.readouterr().err.splitlines()
-    assert said == [f"trimaran: n2: {WAITS}", f"trimaran: n3 cannot be reached: {SHUT_OUT}"]
+    output = capsys.readouterr().err.splitlines()
+    assert output == [f"trimaran: n2: {WAITS}", f"trimaran: n3 cannot be reached: {SHUT_OUT}"]
 
 
 def test_cluster_command_has_an_exit_code_for_every_problem(monkeypatch: pytest.MonkeyPatch) -> None:
     status = Status("n1", [NodeStatus("n1", "a:1", True)], [ShardStatus(0, "n1", 1, 1, 1, None)])
-    told = msgspec.to_builtins(status) | {"warnings": []}
-    monkeypatch.setattr(cli_cluster, "Client", lambda url: SimpleNamespace(request=lambda method, path: told))
+    reported = msgspec.to_builtins(status) | {"warnings": []}
+    monkeypatch.setattr(cli_cluster, "Client", lambda url: SimpleNamespace(request=lambda method, path: reported))
     assert run(["cluster"]) == 0
-    told["warnings"] = ["the disk of n1 is full"]
+    reported["warnings"] = ["the disk of n1 is full"]
     assert run(["cluster"]) == 1

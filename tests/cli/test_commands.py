@@ -64,25 +64,25 @@ def receive(trimaran: Trimaran, queue: str, *flags: str) -> list[dict[str, objec
 
 def test_send_receive_and_ack(trimaran: Trimaran, queue: str) -> None:
     assert trimaran("send", queue, "one slööp", "-a", "colour=red") == (0, f"sent message 1 to {queue}\n", "")
-    code, said, _ = trimaran("receive", queue)
+    code, output, _ = trimaran("receive", queue)
     assert code == 0
-    assert "attempt 1" in said
-    assert "colour: red" in said
-    assert "    one slööp\n" in said
-    receipt = said.split("receipt ")[1].strip()
+    assert "attempt 1" in output
+    assert "colour: red" in output
+    assert "    one slööp\n" in output
+    receipt = output.split("receipt ")[1].strip()
     assert trimaran("ack", queue, receipt) == (0, "acked 1 of 1\n", "")
-    code, _, said = trimaran("ack", queue, receipt, "nonsense")
+    code, _, output = trimaran("ack", queue, receipt, "nonsense")
     assert code == 1
-    assert "stale" in said
-    assert "invalid" in said
+    assert "stale" in output
+    assert "invalid" in output
 
 
 def test_scrub_runs_on_request(trimaran: Trimaran, queue: str) -> None:
-    code, said, errors = trimaran("scrub")
+    code, output, errors = trimaran("scrub")
     assert (code, errors) == (0, "")
-    assert said.split()[:5] == ["node", "passes", "bytes", "damages", "repairs"]
-    code, said, _ = trimaran("scrub", "--json")
-    (node,) = json.loads(said)["nodes"]
+    assert output.split()[:5] == ["node", "passes", "bytes", "damages", "repairs"]
+    code, output, _ = trimaran("scrub", "--json")
+    (node,) = json.loads(output)["nodes"]
     assert code == 0
     assert node["scrub"]["passes"] >= 2
     assert node["scrub"]["bytes"] > 0
@@ -95,12 +95,12 @@ def test_receive_filter_returns_only_matches(trimaran: Trimaran, queue: str) -> 
     received = receive(trimaran, queue, "--max", "9", "--filter", wanted, "--ack")
     assert [message["body"] for message in received] == ["a red boat", "a red boat"]
     assert trimaran("receive", queue, "--filter", wanted, "--wait", "100ms")[:2] == (3, "")
-    code, _, said = trimaran("receive", queue, "--filter", "red")
+    code, _, output = trimaran("receive", queue, "--filter", "red")
     assert code == 2
-    assert "--filter is not JSON" in said
-    code, _, said = trimaran("receive", queue, "--filter", '{"colour": "red"}')
+    assert "--filter is not JSON" in output
+    code, _, output = trimaran("receive", queue, "--filter", '{"colour": "red"}')
     assert code == 1
-    assert "$.filter/colour" in said
+    assert "$.filter/colour" in output
     assert wanted.replace(" ", "") in trimaran("queues", "show", queue, "--json")[1].replace(" ", "")
 
 
@@ -148,9 +148,9 @@ def test_terminal_control_codes_in_bodies_are_escaped(trimaran: Trimaran, queue:
 def test_receipts_are_read_from_stdin(trimaran: Trimaran, queue: str) -> None:
     trimaran("send", queue, "--file", "-", stdin=b"a\nb\n")
     receipts = "".join(f"{message['receipt']}\n" for message in receive(trimaran, queue, "--max", "2"))
-    code, said, _ = trimaran("ack", queue, "-", "--json", stdin=receipts.encode())
+    code, output, _ = trimaran("ack", queue, "-", "--json", stdin=receipts.encode())
     assert code == 0
-    assert [json.loads(line)["status"] for line in said.splitlines()] == ["acked", "acked"]
+    assert [json.loads(line)["status"] for line in output.splitlines()] == ["acked", "acked"]
 
 
 def test_queues_are_listed_purged_and_deleted(trimaran: Trimaran, queue: str) -> None:
@@ -166,18 +166,18 @@ def test_queues_are_listed_purged_and_deleted(trimaran: Trimaran, queue: str) ->
 
 
 def test_cluster_status_is_shown(trimaran: Trimaran) -> None:
-    code, said, _ = trimaran("cluster")
+    code, output, _ = trimaran("cluster")
     assert code == 0
-    assert "n1" in said
+    assert "n1" in output
     assert json.loads(trimaran("cluster", "--json")[1])["shards"][0]["leader"] == "n1"
 
 
 def test_errors_name_a_remedy(trimaran: Trimaran) -> None:
-    code, _, said = trimaran("send", "no-such-queue", "x")
+    code, _, output = trimaran("send", "no-such-queue", "x")
     assert code == 1
-    assert said.startswith("trimaran: There is no such queue")
-    assert "Create it" in said
-    assert "Traceback" not in said
+    assert output.startswith("trimaran: There is no such queue")
+    assert "Create it" in output
+    assert "Traceback" not in output
 
 
 @pytest.mark.parametrize(
@@ -205,15 +205,15 @@ def test_usage_errors_exit_with_code_2(trimaran: Trimaran, tokens: tuple[str, ..
 
 @pytest.mark.parametrize("command", ["serve", "local", "send", "receive", "ack", "queues", "cluster", "bench"])
 def test_help_of_every_command_has_an_example(trimaran: Trimaran, command: str) -> None:
-    code, said, _ = trimaran(command, "--help")
+    code, output, _ = trimaran(command, "--help")
     assert code == 0
-    assert f"trimaran {command}" in said.split("Usage:")[1].split("\n", 1)[1]
+    assert f"trimaran {command}" in output.split("Usage:")[1].split("\n", 1)[1]
 
 
 def test_help_shows_meaningful_defaults(trimaran: Trimaran) -> None:
-    _, said, _ = trimaran("serve", "--help")
-    assert "256GiB" in said
-    assert "default: False" not in said
+    _, output, _ = trimaran("serve", "--help")
+    assert "256GiB" in output
+    assert "default: False" not in output
 
 
 def test_quotas_are_set_listed_and_deleted(trimaran: Trimaran) -> None:
@@ -222,8 +222,8 @@ def test_quotas_are_set_listed_and_deleted(trimaran: Trimaran) -> None:
     assert trimaran("quotas", "set", "quota-*", *limits)[0] == 0
     assert trimaran("queues", "create", "quota-1")[0] == 0
     code, out, _ = trimaran("quotas", "--json")
-    told = {"queues": 100, "stored_bytes": 10 * 2**30, "requests_per_s": 2000}
-    assert (code, json.loads(out)["quotas"][0]["limits"]) == (0, told)
+    reported = {"queues": 100, "stored_bytes": 10 * 2**30, "requests_per_s": 2000}
+    assert (code, json.loads(out)["quotas"][0]["limits"]) == (0, reported)
     assert "1 of 100" in " ".join(trimaran("quotas")[1].split())
     assert trimaran("quotas", "set", "quota-*", "--stored-bytes", "much")[0] == 2
     assert trimaran("queues", "delete", "quota-1", "--yes")[0] == 0

@@ -133,8 +133,8 @@ def test_config_file_that_is_invalid_is_rejected(tmp_path: Path, text: str | Non
 
 
 def test_config_is_passed_unchanged_to_child_processes() -> None:
-    told = {"public_url": "https://queue.example.com:8443/sqs", "trust_forwarded": True}
-    config = load({"peers": THREE, "data": "/x/y", "store_bytes_max": "1 GiB"} | told)
+    reported = {"public_url": "https://queue.example.com:8443/sqs", "trust_forwarded": True}
+    config = load({"peers": THREE, "data": "/x/y", "store_bytes_max": "1 GiB"} | reported)
     assert Config.from_json(config.to_json()) == config
     with pytest.raises(ConfigError, match="child process is invalid"):
         Config.from_json(b'{"node": 1}')

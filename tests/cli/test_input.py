@@ -107,10 +107,10 @@ async def test_send_file_in_a_code_page_sends_nothing_until_the_encoding_is_name
     ],
 )
 async def test_unknown_flag_is_never_sent_as_data(node, queue, trimaran, command):
-    asked = len(node.client.asked)
+    requested = len(node.client.asked)
     code, _, error = await trimaran(*command)
     assert (code, "unknown option" in error) == (2, True), error
-    assert len(node.client.asked) == asked
+    assert len(node.client.asked) == requested
 
 
 @pytest.mark.parametrize("body", ["-5", "- an item", "-----BEGIN", "--two words"])

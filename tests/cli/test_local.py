@@ -153,12 +153,12 @@ async def test_local_exits_with_an_error_if_a_port_is_in_use(local: Local, tmp_p
     )
     try:
         async with asyncio.timeout(20):
-            said, complained = await second.communicate()
+            output, complained = await second.communicate()
     finally:
         if second.returncode is None:
             second.terminate()
     assert second.returncode == 1
-    assert said == b""
+    assert output == b""
     assert f"port {local.port} is in use".encode() in complained
 
 

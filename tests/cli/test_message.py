@@ -36,8 +36,8 @@ async def trimaran(node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytes
     async def command(*tokens: str, stdin: bytes = b"") -> tuple[int, str, str]:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
         code = await asyncio.to_thread(run, tokens)
-        said = capsys.readouterr()
-        return code, said.out, said.err
+        output = capsys.readouterr()
+        return code, output.out, output.err
 
     return command
 
@@ -45,11 +45,11 @@ async def trimaran(node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytes
 async def test_messages_are_listed_searched_and_shown(node: Gateway, trimaran: Trimaran) -> None:
     await trimaran("send", "jobs", "a red buoy", "--key", "order-7", "--priority", "9", "-a", "colour=red")
     await trimaran("send", "jobs", "later", "--delay", "5s")
-    code, said, _ = await trimaran("message", "list", "jobs")
+    code, output, _ = await trimaran("message", "list", "jobs")
     assert code == 0
-    assert "message 1, ready, 0 attempts, sent 2023-11-14T22:13:20.000Z\n  key order-7\n  priority 9\n" in said
-    assert "  colour: red\n    a red buoy\n" in said
-    assert "message 2, delayed until 2023-11-14T22:13:25.000Z, 0 attempts" in said
+    assert "message 1, ready, 0 attempts, sent 2023-11-14T22:13:20.000Z\n  key order-7\n  priority 9\n" in output
+    assert "  colour: red\n    a red buoy\n" in output
+    assert "message 2, delayed until 2023-11-14T22:13:25.000Z, 0 attempts" in output
     _, found, _ = await trimaran("message", "list", "jobs", "--key", "order-7", "--json")
     assert [json.loads(line)["message_id"] for line in found.splitlines()] == [1]
     assert (await trimaran("message", "list", "jobs", "--key", "none"))[1] == "queue jobs has no such message\n"
@@ -61,8 +61,8 @@ async def test_messages_are_listed_searched_and_shown(node: Gateway, trimaran: T
 async def test_message_list_respects_the_requested_count(node: Gateway, trimaran: Trimaran) -> None:
     await send(node, "jobs", *map(str, range(1000)))
     await send(node, "jobs", *map(str, range(1000)))
-    _, said, _ = await trimaran("message", "list", "jobs", "--after", "500", "--max", "1200", "--json")
-    assert [json.loads(line)["message_id"] for line in said.splitlines()] == list(range(501, 1701))
+    _, output, _ = await trimaran("message", "list", "jobs", "--after", "500", "--max", "1200", "--json")
+    assert [json.loads(line)["message_id"] for line in output.splitlines()] == list(range(501, 1701))
 
 
 async def test_message_is_updated_and_cancelled(node: Gateway, trimaran: Trimaran) -> None:
@@ -76,28 +76,28 @@ async def test_message_is_updated_and_cancelled(node: Gateway, trimaran: Trimara
     assert (await ask(node, "GET", "/v1/queues/jobs/messages/1"))["state"] == "ready"
     assert (await trimaran("message", "change", "jobs", "1"))[0] == 2
     assert await trimaran("message", "cancel", "jobs", "1") == (0, "message 1 of jobs is cancelled\n", "")
-    code, _, said = await trimaran("message", "cancel", "jobs", "1")
-    assert (code, said.startswith("trimaran: There is no such message")) == (1, True)
+    code, _, output = await trimaran("message", "cancel", "jobs", "1")
+    assert (code, output.startswith("trimaran: There is no such message")) == (1, True)
 
 
 async def test_message_shows_its_history_and_why_it_is_waiting(node: Gateway, trimaran: Trimaran) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"history_ms": 60_000})
     await send(node, "jobs", "a")
     assert "waiting for its turn" in (await trimaran("message", "why", "jobs", "1"))[1]
-    code, said, _ = await trimaran("receive", "jobs", "--json")
-    receipt = json.loads(said)["receipt"]
-    code, said, _ = await trimaran("extend", "jobs", receipt, "--lease", "1.5m")
-    assert (code, said) == (0, "extended 1 of 1\n")
-    _, said, _ = await trimaran("message", "why", "jobs", "1")
-    assert said == "message 1 is leased\n  leased, until 2023-11-14T22:14:50.000Z\n"
+    code, output, _ = await trimaran("receive", "jobs", "--json")
+    receipt = json.loads(output)["receipt"]
+    code, output, _ = await trimaran("extend", "jobs", receipt, "--lease", "1.5m")
+    assert (code, output) == (0, "extended 1 of 1\n")
+    _, output, _ = await trimaran("message", "why", "jobs", "1")
+    assert output == "message 1 is leased\n  leased, until 2023-11-14T22:14:50.000Z\n"
     tokens = ("--delay", "7", "--reason", "no \x1b wind")
     assert await trimaran("nack", "jobs", receipt, *tokens) == (0, "nacked 1 of 1\n", "")
     assert json.loads((await trimaran("message", "why", "jobs", "1", "--json"))[1])["reasons"][0]["code"] == "delayed"
     await trimaran("message", "cancel", "jobs", "1")
-    _, said, _ = await trimaran("message", "history", "jobs", "1")
-    told = [line.partition("  ")[2] for line in said.splitlines()[:-1]]
-    assert told == ["sent", "leased", "nacked, reason no \\x1b wind", "cancelled"]
-    assert said.endswith("it is no longer in the queue\n")
+    _, output, _ = await trimaran("message", "history", "jobs", "1")
+    reported = [line.partition("  ")[2] for line in output.splitlines()[:-1]]
+    assert reported == ["sent", "leased", "nacked, reason no \\x1b wind", "cancelled"]
+    assert output.endswith("it is no longer in the queue\n")
     assert (await trimaran("nack", "jobs", receipt))[0] == 1
     assert await trimaran("nack", "jobs", "-") == (0, "", "no receipts on standard input: nothing was nacked\n")
 
@@ -116,9 +116,9 @@ async def test_transaction_commits_or_reports_why_not(node: Gateway, trimaran: T
     file.write_text(json.dumps(steps))
     done = "acked 1\nnacked 1\nextended 1\nsent 2 to mails\n"
     assert await trimaran("transaction", str(file)) == (0, done, "")
-    code, _, said = await trimaran("transaction", "-", stdin=json.dumps(steps).encode())
-    assert (code, "A receipt is stale, so the request had no effect" in said) == (1, True)
-    assert "$.acks[0].receipts[0]" in said
+    code, _, output = await trimaran("transaction", "-", stdin=json.dumps(steps).encode())
+    assert (code, "A receipt is stale, so the request had no effect" in output) == (1, True)
+    assert "$.acks[0].receipts[0]" in output
     assert (await ask(node, "GET", "/v1/queues/mails"))["ready"] == 2
     assert (await trimaran("transaction", "-", stdin=b"{"))[0] == 2
     assert (await trimaran("transaction", str(tmp_path / "none")))[0] == 2
@@ -128,9 +128,9 @@ async def test_send_accepts_every_option_and_queue_create_every_setting(node: Ga
     settings = ("dead_letter_queue=dead", "attempts_max=5", 'rate={"messages": 3}', "dedup_window_ms=1000")
     tokens = [token for setting in settings for token in ("--set", setting)]
     assert (await trimaran("queues", "create", "mails", "--lease", "5s", *tokens))[0] == 0
-    told = (await ask(node, "GET", "/v1/queues/mails"))["settings"]
-    assert (told["lease_ms"], told["attempts_max"], told["dead_letter_queue"]) == (5000, 5, "dead")
-    assert told["rate"]["messages"] == 3
+    reported = (await ask(node, "GET", "/v1/queues/mails"))["settings"]
+    assert (reported["lease_ms"], reported["attempts_max"], reported["dead_letter_queue"]) == (5000, 5, "dead")
+    assert reported["rate"]["messages"] == 3
     assert (await trimaran("queues", "create", "mails", "--set", "nonsense"))[0] == 2
     options = ("--at", "2023-11-14T22:13:30Z", "--ttl", "5s", "--group", "g", "--dedup-id", "d")
     for _ in range(2):
@@ -144,11 +144,11 @@ async def test_send_accepts_every_option_and_queue_create_every_setting(node: Ga
 async def test_await_waits_for_the_final_state_of_a_message(trimaran: Trimaran, node: Gateway) -> None:
     for _ in range(2):
         await trimaran("send", "jobs", "a", "--key", "k", "--unique")
-    code, said, _ = await trimaran("message", "await", "jobs", "--key", "k")
-    assert (code, said) == (3, "message 1 is ready\n")
+    code, output, _ = await trimaran("message", "await", "jobs", "--key", "k")
+    assert (code, output) == (3, "message 1 is ready\n")
     receipt = json.loads((await trimaran("receive", "jobs", "--json"))[1])["receipt"]
     await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": [receipt], "notes": {receipt: "it floats"}})
-    code, said, _ = await trimaran("message", "await", "jobs", "1", "--wait", "5s")
-    assert (code, said) == (0, "message 1 is acked\n  it floats\n")
+    code, output, _ = await trimaran("message", "await", "jobs", "1", "--wait", "5s")
+    assert (code, output) == (0, "message 1 is acked\n  it floats\n")
     assert json.loads((await trimaran("message", "await", "jobs", "1", "--json"))[1])["note"] == "it floats"
     assert (await trimaran("message", "await", "jobs"))[0] == 2

@@ -38,17 +38,17 @@ async def test_queue_create_does_not_overwrite_an_existing_queue(trimaran: Trima
     before = await settings(trimaran, "mails")
     assert (await trimaran("queues", "create", "mails"))[0] == 0
     assert (await trimaran("queues", "create", "mails", "--set", "attempts_max=2"))[0] == 0
-    code, _, said = await trimaran("queues", "create", "mails", "--lease", "1m")
+    code, _, output = await trimaran("queues", "create", "mails", "--lease", "1m")
     assert code == 1
-    assert "trimaran queues set mails lease_ms=60000" in said
+    assert "trimaran queues set mails lease_ms=60000" in output
     assert await settings(trimaran, "mails") == before
 
 
 async def test_missing_resource_error_names_the_command_that_creates_it(trimaran: Trimaran) -> None:
-    code, _, said = await trimaran("send", "order", "x")
+    code, _, output = await trimaran("send", "order", "x")
     assert code == 1
-    assert "no such queue: order" in said
-    assert "trimaran queues create order" in said
+    assert "no such queue: order" in output
+    assert "trimaran queues create order" in output
 
 
 async def test_invalid_queue_setting_is_rejected_by_name(node: Gateway) -> None:

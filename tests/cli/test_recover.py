@@ -104,9 +104,9 @@ def test_recover_warns_of_data_loss_before_the_prompt(
         node.shards[0].store.begin()
         node.shards[0].store.set_meta(REMOVED_META, b"1")
         node.shards[0].store.commit()
-    _, _, said = recover(data, capsys, monkeypatch, "--force", "--address", "h:1", typed="no\n")
-    before, asked, _ = said.partition("Type the cluster's name")
-    assert asked
+    _, _, output = recover(data, capsys, monkeypatch, "--force", "--address", "h:1", typed="no\n")
+    before, requested, _ = output.partition("Type the cluster's name")
+    assert requested
     for words in (
         "log ends with entry 3 of term 7 at 2023-11-14T22:13:20.003Z",
         "Later writes are LOST",
@@ -124,12 +124,12 @@ def test_recover_moves_all_shards_to_the_same_new_cluster(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = memberships(data)[0].cluster
-    code, _, said = recover(data, capsys, monkeypatch, "--force", "--address", "h:1", typed=f"{old}\n")
+    code, _, output = recover(data, capsys, monkeypatch, "--force", "--address", "h:1", typed=f"{old}\n")
     assert code == 0
     first, second = memberships(data)
     assert first == second == Membership(first.cluster, {"n1": "h:1"}, {}, ("n2", "n3"))
     assert first.cluster != old
-    assert f"n1 is now the only node of cluster {first.cluster}" in said
+    assert f"n1 is now the only node of cluster {first.cluster}" in output
     assert read_members(data / "shard-0") == read_members(data / "shard-1") == first, "whom it asks if it is damaged"
 
     # After an interruption between two shards, or when in doubt, repeat the command with the cluster's new name.
@@ -158,15 +158,15 @@ def test_recover_rejects_unrecoverable_data_with_a_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lock = lock_directory(data / "shard-1")
-    code, _, said = recover(data, capsys, monkeypatch, "--force")
-    assert (code, "is in use" in said) == (1, True)
+    code, _, output = recover(data, capsys, monkeypatch, "--force")
+    assert (code, "is in use" in output) == (1, True)
     os.close(lock)
-    code, _, said = recover(data, capsys, monkeypatch, "--force")
-    assert (code, "give its --raft with --address" in said) == (2, True), "nobody has remembered it"
-    code, _, said = recover(data, capsys, monkeypatch, "--force", "--address", "nowhere")
-    assert (code, "--address: 'nowhere' is not an address" in said) == (2, True)
+    code, _, output = recover(data, capsys, monkeypatch, "--force")
+    assert (code, "give its --raft with --address" in output) == (2, True), "nobody has remembered it"
+    code, _, output = recover(data, capsys, monkeypatch, "--force", "--address", "nowhere")
+    assert (code, "--address: 'nowhere' is not an address" in output) == (2, True)
     empty = tmp_path_factory.mktemp("empty")
     assert recover(empty, capsys, monkeypatch)[0] == 1
     claim_directory(empty, "n1", PEERS)
-    code, _, said = recover(empty, capsys, monkeypatch)
-    assert (code, "has no store" in said) == (1, True)
+    code, _, output = recover(empty, capsys, monkeypatch)
+    assert (code, "has no store" in output) == (1, True)

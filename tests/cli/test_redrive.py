@@ -22,8 +22,8 @@ class Shell:
 
     async def __call__(self, *tokens: str) -> tuple[int, str, str]:
         code = await asyncio.to_thread(run, ["redrive", *tokens])
-        said = self._capsys.readouterr()
-        return code, said.out, said.err
+        output = self._capsys.readouterr()
+        return code, output.out, output.err
 
 
 async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
@@ -33,20 +33,20 @@ async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
         await fail(node, "a", "b")
         await fail(node, "c", queue="cars", reason="no fuel")
         shell = Shell(node, monkeypatch, capsys)
-        code, said, _ = await shell("reasons", "dead")
+        code, output, _ = await shell("reasons", "dead")
         assert code == 0
-        assert said.index("no wind") < said.index("no fuel")
+        assert output.index("no wind") < output.index("no fuel")
         assert await shell("start", "dead", "--of", "cars", "--dry-run") == (0, "1 would move to cars\n", "")
         assert await shell("start", "dead", "--reason", "no hope", "--dry-run") == (0, "nothing would move\n", "")
-        code, said, _ = await shell("start", "dead", "--reason", "no wind", "--per-second", "10", "--json")
-        started = json.loads(said)
+        code, output, _ = await shell("start", "dead", "--reason", "no wind", "--per-second", "10", "--json")
+        started = json.loads(output)
         assert (code, started["rate"]["messages"], started["filter"]) == (0, 10, {"dead": {"reason": ["no wind"]}})
         waiting = asyncio.create_task(shell("show", "dead", "1", "--wait"))
         while not waiting.done():
             node.client.pass_time(100)
             await asyncio.wait([waiting], timeout=0.01)
-        code, said, beside = waiting.result()
-        assert (code, said) == (0, "task 1, redrive: done, 2 moved, 3 scanned\n")
+        code, output, beside = waiting.result()
+        assert (code, output) == (0, "task 1, redrive: done, 2 moved, 3 scanned\n")
         assert "of 3" in beside or not beside
         assert (await shell("undo", "dead", "1"))[1].startswith("task 2, undo of task 1: running")
         assert (await shell("cancel", "dead", "2"))[1].startswith("task 2, undo of task 1: cancelled")
@@ -62,8 +62,8 @@ async def test_redrive_that_was_stopped_fails_with_the_reason(
         await node.http.delete("/v1/queues/trips")
         await shell("start", "dead")
         node.client.lead()
-        code, said, beside = await shell("show", "dead", "1", "--wait")
-        assert (code, "stopped" in said) == (1, True)
+        code, output, beside = await shell("show", "dead", "1", "--wait")
+        assert (code, "stopped" in output) == (1, True)
         assert "does not exist: trips" in beside
 
 

@@ -21,18 +21,18 @@ async def test_registrations_are_created_listed_and_deleted(
 
         async def trimaran(*tokens: str) -> tuple[int, str, str]:
             code = await asyncio.to_thread(run, [f"{kind}s", *tokens])
-            said = capsys.readouterr()
-            return code, said.out, said.err
+            output = capsys.readouterr()
+            return code, output.out, output.err
 
         assert "registered, and registration is optional" in (await trimaran())[1]
-        asked = ("register", "shop 1", "--name", "The shop", "--type", "web")
-        assert await trimaran(*asked) == (0, f"{kind} shop 1 is registered\n", "")
-        code, said, _ = await trimaran("list")
+        requested = ("register", "shop 1", "--name", "The shop", "--type", "web")
+        assert await trimaran(*requested) == (0, f"{kind} shop 1 is registered\n", "")
+        code, output, _ = await trimaran("list")
         assert code == 0
-        assert "The shop" in said
-        (told,) = json.loads((await trimaran("--json"))[1])[f"{kind}s"]
-        assert (told["id"], told["type"], told["seen"]) == ("shop 1", "web", None)
+        assert "The shop" in output
+        (reported,) = json.loads((await trimaran("--json"))[1])[f"{kind}s"]
+        assert (reported["id"], reported["type"], reported["seen"]) == ("shop 1", "web", None)
         assert await trimaran("unregister", "shop 1") == (0, f"{kind} shop 1 is unregistered\n", "")
-        code, _, said = await trimaran("forget", "shop 1")
-        assert (code, "not registered" in said) == (1, True)
+        code, _, output = await trimaran("forget", "shop 1")
+        assert (code, "not registered" in output) == (1, True)
         assert (await trimaran("forget", ""))[0] == 2

@@ -21,7 +21,7 @@ def node(name: str, began_ms: int, *, damages: int = 0, reachable: bool = True, 
 @pytest.fixture
 def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any]]]]:
     """Script successive responses to `GET /v1/cluster`. The test must consume all of them."""
-    told: list[list[dict[str, Any]]] = []
+    reported: list[list[dict[str, Any]]] = []
 
     class Scripted:
         def __init__(self, url: str) -> None: ...
@@ -29,12 +29,12 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
         def request(self, method: str, path: str) -> dict[str, Any]:
             if method == "POST":
                 return {"asked_ms": REQUESTED_MS}
-            return {"nodes": told.pop(0)}
+            return {"nodes": reported.pop(0)}
 
     monkeypatch.setattr(cli_scrub, "Client", Scripted)
     monkeypatch.setattr(cli_scrub, "POLL_S", 0)
-    yield told
-    assert not told
+    yield reported
+    assert not reported
 
 
 def test_scrub_ignores_a_pass_that_started_before_the_request(answers: list[list[dict[str, Any]]]) -> None:
@@ -65,9 +65,9 @@ def test_scrub_stops_waiting_and_reports_damage(
         [node("n1", REQUESTED_MS, damages=2, ailing=ailing, disagreement="they differ"), node("n2", 0, damages=2)],
     ]
     assert run(["scrub"]) == 1
-    said = capsys.readouterr().err
-    assert "n2 is damaged: a checksum is wrong" in said
-    assert "they differ" in said
+    output = capsys.readouterr().err
+    assert "n2 is damaged: a checksum is wrong" in output
+    assert "they differ" in output
 
 
 def test_scrub_wait_times_out(answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]) -> None:

@@ -10,9 +10,9 @@ from trimaran.cli.terminal.output import print_json
 
 
 def test_json_output_escapes_only_terminal_control_codes(capsys: pytest.CaptureFixture[str]) -> None:
-    told = {"body": "é 日本 😀 \x1b[2J \x9b2J \u202e \u2066 \x7f"}
-    print_json(told)
+    reported = {"body": "é 日本 😀 \x1b[2J \x9b2J \u202e \u2066 \x7f"}
+    print_json(reported)
     line = capsys.readouterr().out
     assert line.rstrip("\n").isprintable()
     assert "é 日本 😀" in line
-    assert json.loads(line) == told
+    assert json.loads(line) == reported

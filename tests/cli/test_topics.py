@@ -58,7 +58,7 @@ async def test_topics_are_created_subscribed_tested_published_to_and_shown(
         said = (await trimaran("publish", "orders", "x"))[1]
         assert said == "message 2 went nowhere: no subscription matches\n"
         await node.http.delete("/v1/queues/german")
-        assert rows((await trimaran("show", "orders"))[1])["g"][:4] == ["german", "(takes", "nothing)", "orders.de.#"]
+        assert rows((await trimaran("show", "orders"))[1])["g"][:3] == ["german", "(missing)", "orders.de.#"]
         assert len(json.loads((await trimaran("show", "orders", "--json"))[1])["subscriptions"]) == 2
         assert await trimaran("delete", "orders") == (0, "topic orders is deleted\n", "")
         code, _, said = await trimaran("show", "orders")

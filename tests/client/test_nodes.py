@@ -48,12 +48,12 @@ async def test_retry_reuses_the_idempotency_key(client: AsyncClient, node: Gatew
     queue = await client.queue("q", int).create()
     node.client.fails_with = unknown()
     sending = asyncio.create_task(queue.send(1))
-    asked = len(node.client.asked)
-    while len(node.client.asked) < asked + 3:  # noqa: ASYNC110
+    requested = len(node.client.asked)
+    while len(node.client.asked) < requested + 3:  # noqa: ASYNC110
         await asyncio.sleep(0)
     node.client.fails_with = None
     await sending
-    deduplicate = {each.key for each in node.client.asked[asked:]}  # type: ignore[union-attr]
+    deduplicate = {each.key for each in node.client.asked[requested:]}  # type: ignore[union-attr]
     assert len(deduplicate) == 1, "the same request under the same key"
     assert len(await queue.peek()) == 1
 
@@ -136,17 +136,17 @@ async def test_response_from_another_kind_of_server_is_an_error(answer: str) -> 
 
 @pytest.mark.parametrize("after", ["0", "a while", "Thu, 17 Dec 2026 12:00:00 GMT"])
 async def test_rate_limited_request_is_retried_after_retry_after(after: str) -> None:
-    asked = list[str]()
+    requested = list[str]()
 
     async def busy(request: web.BaseRequest) -> web.Response:
-        asked.append(request.headers["Idempotency-Key"])
-        if len(asked) < 2:
+        requested.append(request.headers["Idempotency-Key"])
+        if len(requested) < 2:
             return web.Response(status=429, headers={"Retry-After": after})
         return web.json_response({"messages": [{"message_id": 1}]})
 
     async with other_server(busy) as url, AsyncClient(url) as client:
         assert await client.queue("q").send("x") == 1
-    assert len(set(asked)) == 1
+    assert len(set(requested)) == 1
 
 
 async def test_retry_after_beyond_the_retry_timeout_raises_too_many_requests() -> None:

@@ -113,8 +113,8 @@ async def test_keyless_cluster_admits_only_local_browsers() -> None:
         port = visitor.node.port
         assert (await visitor.get("", **{"Sec-Fetch-Site": "none"})).status == 200
         assert (await visitor.get("", Host=f"localhost:{port}")).status == 200
-        for stranger in ({"Host": f"evil.example:{port}"}, {"X-Forwarded-For": "10.0.0.7"}):
-            page = await visitor.get("", **stranger)
+        for outsider in ({"Host": f"evil.example:{port}"}, {"X-Forwarded-For": "10.0.0.7"}):
+            page = await visitor.get("", **outsider)
             assert (page.status, "no access keys yet" in page.text) == (401, True)
         assert (await visitor.send("/queues", {"queue": "q"}, Sec_Fetch_Site="cross-site")).status == 403
 

@@ -42,23 +42,23 @@ async def test_client_install_includes_dashboards_and_alerts(client: Path, tmp_p
 
 
 async def test_tracing_error_names_the_missing_dependencies(server: Path, tmp_path: Path) -> None:
-    code, said = await call(server, "serve", "--data", str(tmp_path), "--otlp-url", "http://127.0.0.1:4318")
-    assert (code, "pip install '/path/to/trimaran[tracing]'" in said) == (2, True)
+    code, output = await call(server, "serve", "--data", str(tmp_path), "--otlp-url", "http://127.0.0.1:4318")
+    assert (code, "pip install '/path/to/trimaran[tracing]'" in output) == (2, True)
 
 
 async def test_client_install_uses_a_node_and_explains_the_server_extra(
     client: Path, server: Path, tmp_path: Path
 ) -> None:
     for command in ("serve", "local", "bench", "certs", "recover"):
-        code, said = await call(client, command)
-        assert (code, said.count("\n")) == (2, 1)
-        assert "pip install '/path/to/trimaran[server]'" in said
+        code, output = await call(client, command)
+        assert (code, output.count("\n")) == (2, 1)
+        assert "pip install '/path/to/trimaran[server]'" in output
     async with node(server, tmp_path) as cluster:
         url = ("--url", cluster.nodes["n1"].url)
         assert (await call(client, "queues", "create", "orders", *url))[0] == 0
         assert (await call(client, "send", "orders", "one sloop", *url))[0] == 0
-        code, said = await call(client, "receive", "orders", "--ack", *url)
-        assert (code, "one sloop" in said) == (0, True)
+        code, output = await call(client, "receive", "orders", "--ack", *url)
+        assert (code, "one sloop" in output) == (0, True)
 
 
 async def test_node_starts_in_a_directory_with_conflicting_module_names(server: Path, tmp_path: Path) -> None:

@@ -339,8 +339,8 @@ def with_queries(script: Script) -> Script:
     with logs.lowered(script.limits):
         states = ((dict(step.store.scan(b"")), step.index) for step in logs.steps(script))
         state, index = max(states, key=lambda each: len(each[0]))
-    asked = [encode_item(0, 0, query) for query in _queries(state)]
-    return msgspec.structs.replace(script, queries=asked, queries_at=index)
+    requested = [encode_item(0, 0, query) for query in _queries(state)]
+    return msgspec.structs.replace(script, queries=requested, queries_at=index)
 
 
 def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:

@@ -163,8 +163,8 @@ async def test_receive_filter_delivers_all_matches_once_and_in_order_across_fail
         if len(got) > 100 and not killed:
             killed = True
             cluster.nodes[leader].kill()
-        asked = {**wanted, "wait_ms": 20_000}
-        more = (await cluster.ok(left[len(got) % 2], "POST", "/v1/queues/q/receive", asked))["messages"]
+        requested = {**wanted, "wait_ms": 20_000}
+        more = (await cluster.ok(left[len(got) % 2], "POST", "/v1/queues/q/receive", requested))["messages"]
         assert more, "none is missed"
         await cluster.ok(left[0], "POST", "/v1/queues/q/ack", {"receipts": [message["receipt"] for message in more]})
         got += more
@@ -227,10 +227,10 @@ async def test_raft_port_and_gateway_socket_reject_other_local_users(cluster: Cl
     for context in (None, encrypted):
         reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
         writer.write(frame(HELLO, msgspec.json.encode(Hello(VERSION, "", 0, "gateway", "n2"))))
-        told = b""
+        reported = b""
         with suppress(ConnectionError, ssl.SSLError):
-            told = await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_S)
-        assert len(told) <= 7, "an alert of TLS, and nothing of the cluster"
+            reported = await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_S)
+        assert len(reported) <= 7, "an alert of TLS, and nothing of the cluster"
         writer.transport.abort()
     for node in cluster.nodes.values():
         place = node.directory / "shard-0"

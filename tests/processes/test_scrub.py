@@ -56,8 +56,8 @@ async def scrub_command(url: str) -> tuple[int | None, str]:
         *argv, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )
     async with asyncio.timeout(60):
-        said, _ = await process.communicate()
-    return process.returncode, said.decode()
+        output, _ = await process.communicate()
+    return process.returncode, output.decode()
 
 
 async def stop(cluster: Cluster, name: str) -> None:
@@ -102,8 +102,8 @@ async def test_scrub_finds_and_repairs_disk_corruption_without_loss(tmp_path: Pa
 
         # A bit that is flipped under a running replica.
         flip(cluster, flipped, b"message 123.")
-        code, said = await scrub_command(cluster.nodes[silent].url)
-        assert f"{flipped} is damaged: log entry" in said or code == 0, said
+        code, output = await scrub_command(cluster.nodes[silent].url)
+        assert f"{flipped} is damaged: log entry" in output or code == 0, output
         await repaired(cluster, leader, flipped)
         await cluster.same_digest()
 

@@ -48,8 +48,8 @@ async def test_sqs_delivers_every_message_once_to_boto3_across_failover(tmp_path
         def consume() -> None:
             client = sqs(cluster.nodes[other].url)
             while len(received) < MESSAGES:
-                asked = {"QueueUrl": url, "MaxNumberOfMessages": 10, "WaitTimeSeconds": 2}
-                got = client.receive_message(**asked).get("Messages", [])
+                requested = {"QueueUrl": url, "MaxNumberOfMessages": 10, "WaitTimeSeconds": 2}
+                got = client.receive_message(**requested).get("Messages", [])
                 received.extend((message["Body"], message["MessageId"]) for message in got)
                 entries = [{"Id": str(i), "ReceiptHandle": each["ReceiptHandle"]} for i, each in enumerate(got)]
                 if entries:

@@ -123,12 +123,12 @@ async def test_tls_certificates_and_ca_rotate_without_downtime(cluster: TlsClust
         await cluster.ready(name)
     await progress(load, 300)
     await load.finish()
-    stranger = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    stranger.check_hostname = False
-    stranger.load_verify_locations(cadata=believed[1].decode())
+    outsider = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    outsider.check_hostname = False
+    outsider.load_verify_locations(cadata=believed[1].decode())
     files = old.files("n2")
-    stranger.load_cert_chain(files.cert, files.key)
-    assert await attack(cluster.port("n1"), hello(cluster, "n2"), stranger) == b""
+    outsider.load_cert_chain(files.cert, files.key)
+    assert await attack(cluster.port("n1"), hello(cluster, "n2"), outsider) == b""
 
 
 async def test_tls_invalid_new_certificates_are_reported_and_not_used(cluster: TlsCluster, tmp_path: Path) -> None:

@@ -91,9 +91,9 @@ class Publishing:
 async def prepare(cluster: Cluster, node: str) -> None:
     """Create a topic with four queues, `DEAD` dead letters from `work`, and schedules for a queue and a topic."""
     await cluster.ok(node, "PUT", "/v1/topics/t", {})
-    for queue, wish in TOPIC.items():
+    for queue, params in TOPIC.items():
         await cluster.ok(node, "PUT", f"/v1/queues/{queue}", {"messages_max": FEW} if queue == "few" else {})
-        await cluster.ok(node, "PUT", f"/v1/topics/t/subscriptions/{queue}", {"queue": queue, **wish})
+        await cluster.ok(node, "PUT", f"/v1/topics/t/subscriptions/{queue}", {"queue": queue, **params})
     await cluster.ok(node, "PUT", "/v1/queues/dead", {})
     await cluster.ok(node, "PUT", "/v1/queues/work", {"attempts_max": 1, "dead_letter_queue": "dead"})
     batch = [{"body": str(number)} for number in range(DEAD)]
@@ -107,8 +107,8 @@ async def prepare(cluster: Cluster, node: str) -> None:
         await cluster.ok(node, "PUT", f"/v1/topics/ticks/subscriptions/{queue}", {"queue": queue})
     for number, name in enumerate(SCHEDULES):
         target = {"topic": "ticks"} if number % 2 else {"queue": "beats"}
-        wish = {"every_ms": 1000, **target, "message": {"body": "x"}}
-        await cluster.ok(node, "PUT", f"/v1/schedules/{name}", wish)
+        params = {"every_ms": 1000, **target, "message": {"body": "x"}}
+        await cluster.ok(node, "PUT", f"/v1/schedules/{name}", params)
 
 
 def check_times(messages: list[dict[str, Any]], names: list[str], least: int) -> None:
@@ -141,9 +141,9 @@ async def test_publishes_schedules_and_redrive_take_effect_once_across_failover(
 
     async def half_way() -> bool:
         """Return whether the redrive is running and a kill now leaves no leader when the schedules are next due."""
-        told = await cluster.ok(other, "GET", task)
-        assert told["state"] == "running", told
-        return told["moved"] > 0 and time.time() % 1 > 0.85
+        reported = await cluster.ok(other, "GET", task)
+        assert reported["state"] == "running", reported
+        return reported["moved"] > 0 and time.time() % 1 > 0.85
 
     await eventually(half_way, "the redrive is under way")
     cluster.nodes[leader].kill()
@@ -165,8 +165,8 @@ async def test_publishes_schedules_and_redrive_take_effect_once_across_failover(
     by_node = Counter((who.partition("-")[0], status) for who, status in publishing.answers.items())
     assert {status for name, status in by_node if name != leader} == {201, 507}, "no request of the others fails"
     assert len(found["few"]) == FEW
-    told = await cluster.ok(leader, "GET", task)
-    assert (told["state"], told["moved"]) == ("done", DEAD), told
+    reported = await cluster.ok(leader, "GET", task)
+    assert (reported["state"], reported["moved"]) == ("done", DEAD), reported
     assert sorted(int(message["body"]) for message in found["work"]) == list(range(DEAD))
     assert found["dead"] == []
     check_times(found["beats"], SCHEDULES[::2], 3)

@@ -99,8 +99,8 @@ async def upgrade_by_snapshot(cluster, name, folder):
     def takes_snapshot(status):
         return any(each["name"] == name and "from a snapshot" in (each["trouble"] or "") for each in status["nodes"])
 
-    for asked in (name, other):
-        await cluster.status(asked, takes_snapshot)
+    for requested in (name, other):
+        await cluster.status(requested, takes_snapshot)
     status, health = await cluster.call(name, "GET", "/readyz?verbose=1")
     assert (status, health["troubles"]) == (503, ["shard 0: this replica is catching up from a snapshot"])
     commands = (

@@ -479,8 +479,8 @@ class World:
             if process is not None and not power:
                 self.network.end_process(process)
         machine.shard = machine.gateway = machine.client = machine.lifecycle = None
-        asked, machine.asked = list(machine.asked), {}
-        for future in asked:
+        requested, machine.asked = list(machine.asked), {}
+        for future in requested:
             delay_s = HANG_S if power else self.rng.uniform(*HOP_S)
             self.scheduler.later(delay_s, self.outside.dispatch, _break, future)
 

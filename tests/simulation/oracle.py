@@ -291,15 +291,15 @@ class Oracle(Watch):
         queue = self.model.queues.get(name)
         if queue is None or not (record.filter_indexes or queue.filter_indexes):
             return
-        told = []
+        reported = []
         for filter_index in record.filter_indexes:
             known = records.decode_consumer_filter(
                 store.get(keys.filter_key(record.number, filter_index.number)) or b""
             )
-            told.append((f"{known.filter_on} {known.filter}", filter_index.used_ms))
+            reported.append((f"{known.filter_on} {known.filter}", filter_index.used_ms))
         right = [(each.filter_id, each.used_ms) for each in queue.filter_indexes]
-        if told != right:
-            self.violate("filter indexes are known", f"those of queue {name} are {told}, not {right}")
+        if reported != right:
+            self.violate("filter indexes are known", f"those of queue {name} are {reported}, not {right}")
         for filter_index, mine in zip(record.filter_indexes, queue.filter_indexes, strict=True):
             mine.number = filter_index.number
         self.numbered[record.number] = queue
@@ -351,9 +351,9 @@ class Oracle(Watch):
         """Check that the outcome of a merged operation is that operation's own share of the result."""
         outcome = reply.outcome
         if isinstance(operation, Send) and isinstance(outcome, Sent):
-            told = [(operation.queue, outcome.message_id + position) for position in range(operation.count)]
+            reported = [(operation.queue, outcome.message_id + position) for position in range(operation.count)]
             right = [self.sent_as.get(body) for body in _bodies(operation, block)]
-            if told != right:
+            if reported != right:
                 self.violate("responses match outcomes", f"{operation} was answered by {outcome}, not {right}")
 
     def never_sent(self, operation: Send, block: bytes) -> None:

@@ -62,16 +62,16 @@ def _hold(world: World, source: str, target: str) -> Callable[[], None]:
 def late_refusal(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """The old leader refuses a send for a missing queue. The queue is created, and the next leader accepts the resent
     send. The refusal reaches the gateway before the success does."""
-    queue, heir = f"late-{world.scheduler.now_s:.0f}", others[0]
+    queue, successor = f"late-{world.scheduler.now_s:.0f}", others[0]
     release_refusal = _hold(world, leader.name, follower.name)
     _send(world, follower, queue)
 
     def overtake() -> None:
-        after(world, 2 * STEP_S, _hold(world, heir, follower.name))
+        after(world, 2 * STEP_S, _hold(world, successor, follower.name))
         after(world, STEP_S, release_refusal)
 
     after(world, STEP_S, lambda: _ask(world, leader, PutQueue(queue, QueueSettings())))
-    after(world, 2 * STEP_S, lambda: _hand_over(world, heir, follower, overtake))
+    after(world, 2 * STEP_S, lambda: _hand_over(world, successor, follower, overtake))
 
 
 @scenario(5.0)

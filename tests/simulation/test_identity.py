@@ -43,9 +43,9 @@ def test_disk_from_earlier_cluster_is_refused_without_harm(order: str) -> None:
         assert cluster.serves("n2")
         assert not cluster.serves("n3")
         assert cluster.oracle.totals["elections"] == 2, "one at each start"
-        told = [line for line in cluster.said if "n3 and n1 belong to different clusters" in line]
-        assert {line.partition(" ")[0] for line in told} >= {"n1", "n3"}, "both logs say so"
-        assert "empty data directory" in told[0]
+        reported = [line for line in cluster.said if "n3 and n1 belong to different clusters" in line]
+        assert {line.partition(" ")[0] for line in reported} >= {"n1", "n3"}, "both logs say so"
+        assert "empty data directory" in reported[0]
         assert "different clusters" in cluster.trouble("n3"), "so does /readyz"
         assert not cluster.trouble("n1")
 

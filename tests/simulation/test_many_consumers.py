@@ -49,12 +49,12 @@ class Crowd:
         world = self.cluster.world
         while True:
             token = self.rng.getrandbits(62) | 1
-            asked = asyncio.ensure_future(world.ask(name, Receive("q", 1, 0, token, 20_000)))
+            requested = asyncio.ensure_future(world.ask(name, Receive("q", 1, 0, token, 20_000)))
             if self.rng.random() < self.leaving:
                 await world.outside.rest(self.rng.uniform(0.0, 0.01))
-                asked.cancel()
+                requested.cancel()
             try:
-                received = (await asked).outcome
+                received = (await requested).outcome
                 assert isinstance(received, Received)
                 for delivery in received.deliveries:
                     assert received.token == token

@@ -63,9 +63,9 @@ async def try_to_finish(world: World, name: str) -> None:
 @fault
 def finish(world: World, machines: list[Machine], event: Event) -> None:
     """The operator asks a node of the newest release to raise the level, whether the others are ready or not."""
-    asked = next((machine for machine in machines if machine.level_max == LEVEL_MAX), None)
-    if asked is not None:
-        world.spawn(try_to_finish(world, asked.name))
+    requested = next((machine for machine in machines if machine.level_max == LEVEL_MAX), None)
+    if requested is not None:
+        world.spawn(try_to_finish(world, requested.name))
 
 
 def at_raise(strike: Callable[[World, Machine, list[Machine], Event], None]) -> None:

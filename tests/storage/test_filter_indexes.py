@@ -181,9 +181,9 @@ def test_filter_indexes_of_one_access_key_are_evicted_for_another() -> None:
     shard = Shard()
 
     def ask(owner: str, number: int) -> Outcome:
-        asked = msgspec.structs.replace(shard.asked(), filter=f'{{"colour": ["{owner}{number}"]}}', owner=owner)
+        requested = msgspec.structs.replace(shard.asked(), filter=f'{{"colour": ["{owner}{number}"]}}', owner=owner)
         shard.now_ms += 1
-        return shard.do(asked)
+        return shard.do(requested)
 
     for number in range(limits.FILTER_INDEXES_MAX):
         assert isinstance(ask("A", number), Received)

@@ -102,12 +102,12 @@ def test_slow_indexing_advances_both_new_messages_and_backfill() -> None:
 def test_slow_filters_of_one_queue_do_not_block_another() -> None:
     shard = prepared(*[RED] * 100)
     shard.do(PutQueue("other", QueueSettings()))
-    asked = Receive("other", 1, 0, 99, filter=WANTED)
-    shard.do(asked)
+    requested = Receive("other", 1, 0, 99, filter=WANTED)
+    shard.do(requested)
     shard.do(Send("other", 1), [(b"x", RED)])
     for _ in range(3):
         look(shard)
-    outcome = shard.do(asked)
+    outcome = shard.do(requested)
     assert isinstance(outcome, Received)
     assert len(outcome.deliveries) == 1
 

@@ -444,11 +444,11 @@ def test_refusal_codes_are_all_listed() -> None:
 
 def test_dead_letters_from_restricts_the_source_queues(shard: Shard) -> None:
     shard.do(PutQueue("dead", QueueSettings(dead_letters_from=["friend"])))
-    wish = QueueSettings(dead_letter_queue="dead", attempts_max=1)
-    assert shard.do(PutQueue("q", wish)) == Refused(refusals.DEAD_LETTER_DENIED)
-    assert shard.do(PutQueue("friend", wish)) == QueuePut(created=True, changed=True)
+    params = QueueSettings(dead_letter_queue="dead", attempts_max=1)
+    assert shard.do(PutQueue("q", params)) == Refused(refusals.DEAD_LETTER_DENIED)
+    assert shard.do(PutQueue("friend", params)) == QueuePut(created=True, changed=True)
     shard.do(PutQueue("dead", QueueSettings(dead_letters_from=[])))
-    assert shard.do(PutQueue("new", wish)) == Refused(refusals.DEAD_LETTER_DENIED)
+    assert shard.do(PutQueue("new", params)) == Refused(refusals.DEAD_LETTER_DENIED)
     later = QueueSettings(dead_letter_queue="dead", attempts_max=2)
     assert shard.do(PutQueue("friend", later)) == QueuePut(created=False, changed=True), "it was let in before"
 

@@ -92,8 +92,8 @@ def test_dead_messages_add_little_cost_to_unique_sends_with_their_key(shard: Sha
 def test_dead_letter_queue_cycle_does_not_keep_messages_forever(names: list[str]) -> None:
     shard = Shard()
     for name, following in zip(names, [*names[1:], names[0]], strict=True):
-        wish = QueueSettings(retention_ms=60_000, on_expiry="dead_letter", dead_letter_queue=following)
-        shard.do(PutQueue(name, wish))
+        params = QueueSettings(retention_ms=60_000, on_expiry="dead_letter", dead_letter_queue=following)
+        shard.do(PutQueue(name, params))
     shard.send("a")
     for _ in range(3):
         shard.after(60_000)

@@ -241,8 +241,8 @@ def test_routing_result_does_not_apply_to_a_recreated_topic() -> None:
     life.add(1, DeleteTopic("t"))
     life.add(1, PutTopic("t"))
     life.add(1, PutSubscription("t", "s", "a", "only.these"))
-    asked = [item(2, 1, Publish("t", 1, targets=targets), [(b"", b"")])]
-    assert life.apply(life.now_ms, asked)[0] == [Refused(refusals.TARGETS_CHANGED)]
+    requested = [item(2, 1, Publish("t", 1, targets=targets), [(b"", b"")])]
+    assert life.apply(life.now_ms, requested)[0] == [Refused(refusals.TARGETS_CHANGED)]
     life.teardown()
 
 
@@ -274,8 +274,8 @@ def test_invalid_targets_are_refused(wanted: list[tuple[int, int]]) -> None:
     life.add(1, PutTopic("t"))
     life.add(1, PutSubscription("t", "s", "a"))
     for targets in (None, [Target("s", 1, wanted)]):
-        asked = [item(2, 1, Publish("t", 2, targets=targets), [(b"", b"")] * 2)]
-        assert life.apply(life.now_ms, asked)[0] == [Refused(refusals.MALFORMED)]
+        requested = [item(2, 1, Publish("t", 2, targets=targets), [(b"", b"")] * 2)]
+        assert life.apply(life.now_ms, requested)[0] == [Refused(refusals.MALFORMED)]
     life.teardown()
 
 

@@ -136,13 +136,13 @@ async def test_timeout_before_sending_is_not_done(tmp_path: Path) -> None:
 async def test_late_lease_is_released_unless_it_has_an_idempotency_key(
     is_keyed: bool, shard: FakeShard, client: ClusterClient
 ) -> None:
-    receive, asked = Receive("q", 1, 1000, 7), list[tuple[Connection, Item]]()
-    shard.on_operation = lambda connection, item: asked.append((connection, item))
+    receive, requested = Receive("q", 1, 1000, 7), list[tuple[Connection, Item]]()
+    shard.on_operation = lambda connection, item: requested.append((connection, item))
     with pytest.raises(ClusterError) as raised:
         await client.submit(Keyed(bytes(16), bytes(16), receive) if is_keyed else receive, timeout_ms=50)
     assert raised.value.outcome == "unknown"
     late = encode_outcome(Received(7, 1, [Delivery(4, 1, 1, 0)]))
-    (connection, item), settled = asked[0], list[Operation]()
+    (connection, item), settled = requested[0], list[Operation]()
 
     def note(connection: Connection, item: Item) -> None:
         settled.append(item.operation)

@@ -162,8 +162,8 @@ async def test_membership_change_is_resent_to_the_next_leader(members: list[Memb
     await two.until(lambda: two.asked)
     three.say(leads=4)
     await change
-    (asked,) = three.asked
-    assert (asked.verb, asked.name, asked.address) == ("add", "n9", "nine:1")
+    (requested,) = three.asked
+    assert (requested.verb, requested.name, requested.address) == ("add", "n9", "nine:1")
 
 
 async def test_refused_membership_change_raises(members: list[Member], client: ClusterClient) -> None:

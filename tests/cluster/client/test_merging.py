@@ -253,10 +253,10 @@ async def test_unmergeable_request_is_sent_alone_immediately(
 
 async def test_ack_with_notes_keeps_them_next_to_merged_acks(shard: RulesShard, client: ClusterClient) -> None:
     shard.is_holding = True
-    asked = [Ack("q", [Claim(1, each, 1)], notes={each: f"result {each}"}) for each in range(1, 6)]
-    acks = [ask(client, each) for each in asked]
-    await until(lambda: len(shard.held) == len(asked))
-    assert shard.asked == asked
+    requested = [Ack("q", [Claim(1, each, 1)], notes={each: f"result {each}"}) for each in range(1, 6)]
+    acks = [ask(client, each) for each in requested]
+    await until(lambda: len(shard.held) == len(requested))
+    assert shard.asked == requested
     shard.release()
     await asyncio.gather(*acks)
 

@@ -117,12 +117,12 @@ def test_full_leader_hands_over_to_a_replica_with_space() -> None:
     cluster = serving()
     leader = cluster.leader
     cluster.fill(leader)
-    asked = cluster.ask(Send("q", 1), encode_block([(b"x", b"")]))
+    requested = cluster.ask(Send("q", 1), encode_block([(b"x", b"")]))
     engine, held_s = cluster.replicas[leader].engine, 0.0
     while not any(replica.report().serving for name, replica in cluster.replicas.items() if name != leader):
         cluster.run(STEP_S)
         held_s += 0.0 if engine.is_leader and engine.may_propose else STEP_S
-        assert not isinstance(cluster.answer(asked), Refused), (
+        assert not isinstance(cluster.answer(requested), Refused), (
             "what is asked meanwhile is asked again of the next leader"
         )
         assert held_s <= 0.05

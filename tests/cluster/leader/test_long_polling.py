@@ -115,15 +115,15 @@ def test_waiting_consumers_are_counted_and_write_nothing_to_the_log() -> None:
 def test_receive_without_a_wait_time_uses_the_queue_default() -> None:
     cluster = ready(QueueSettings(wait_ms=5000), 1)
     assert isinstance(cluster.do(Receive("q", 1, 0, 1, -1)), Received)
-    asked = cluster.ask(Receive("q", 1, 0, 2, -1))
+    requested = cluster.ask(Receive("q", 1, 0, 2, -1))
     assert written(cluster, 4.5) == 0
-    assert cluster.answer(asked) is None
+    assert cluster.answer(requested) is None
     cluster.run(1.0)
-    assert cluster.answer(asked) == Received(2, 0, [])
+    assert cluster.answer(requested) == Received(2, 0, [])
     cluster.do(PutQueue("q", QueueSettings()))
-    asked = cluster.ask(Receive("q", 1, 0, 3, -1))
+    requested = cluster.ask(Receive("q", 1, 0, 3, -1))
     cluster.run(0.1)
-    assert cluster.answer(asked) == Received(3, 0, [])
+    assert cluster.answer(requested) == Received(3, 0, [])
 
 
 def test_queue_without_leases_redelivers_its_messages() -> None:
@@ -189,9 +189,9 @@ def test_receive_cancelled_before_it_is_proposed_takes_nothing() -> None:
 
 
 def waiting_for(cluster: MemoryCluster, *tokens: int) -> list[int]:
-    asked = [cluster.ask(Receive("q", 1, 0, token, WAIT_MS)) for token in tokens]
+    requested = [cluster.ask(Receive("q", 1, 0, token, WAIT_MS)) for token in tokens]
     cluster.run(0.1)
-    return asked
+    return requested
 
 
 def bodies(cluster: MemoryCluster, asked: list[int]) -> list[int]:
@@ -202,12 +202,12 @@ def bodies(cluster: MemoryCluster, asked: list[int]) -> list[int]:
 
 def test_long_poll_is_served_in_the_same_entry_as_the_send() -> None:
     cluster = ready(QueueSettings(), 0)
-    asked = waiting_for(cluster, 1, 2, 3)
+    requested = waiting_for(cluster, 1, 2, 3)
     engine = cluster.replicas[cluster.leader].engine
     before = engine.last_index
     cluster.do(Keyed(bytes(16), bytes(16), Send("q", 2)), encode_block([(b"x", b"")] * 2))
     assert engine.last_index == before + 1
-    assert bodies(cluster, asked) == [1, 1, -1]
+    assert bodies(cluster, requested) == [1, 1, -1]
 
 
 @pytest.mark.parametrize(
@@ -219,23 +219,23 @@ def test_long_poll_is_not_proposed_with_a_send_that_cannot_serve_it(settings: Qu
     cluster = ready(settings, 1)
     cluster.run(1.0)
     cluster.do(Receive("q", 1, 0, 9))
-    asked = waiting_for(cluster, 1)
+    requested = waiting_for(cluster, 1)
     metrics = cluster.replicas[cluster.leader].metrics
     before = metrics.operations
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     assert metrics.operations == before + 1
-    assert bodies(cluster, asked) == [-1]
+    assert bodies(cluster, requested) == [-1]
 
 
 def test_long_poll_keeps_waiting_after_a_refused_send() -> None:
     cluster = ready(QueueSettings(messages_max=1), 1)
     cluster.do(Receive("q", 1, 60_000, 9))
-    asked = waiting_for(cluster, 1)
+    requested = waiting_for(cluster, 1)
     assert isinstance(cluster.do(Send("q", 1), encode_block([(b"x", b"")])), Refused)
-    assert bodies(cluster, asked) == [-1]
+    assert bodies(cluster, requested) == [-1]
     cluster.do(Ack("q", [Claim(9, 1, 1)]))
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
-    assert bodies(cluster, asked) == [1]
+    assert bodies(cluster, requested) == [1]
 
 
 @pytest.mark.parametrize(("wait_ms", "late_s", "moments"), [(1_010, 0.0, [20]), (10_000, 0.1, [4, 5])])

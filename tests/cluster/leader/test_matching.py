@@ -41,41 +41,41 @@ def work(done: list[str], name: str, pieces: int, budget: Budget) -> Resumable[N
 
 def test_matching_shares_one_budget_per_tick_and_serves_new_lines_early() -> None:
     done: list[str] = []
-    asked = Matching(lambda: 0.0)
+    requested = Matching(lambda: 0.0)
     for number in range(50):
-        asked.add(f"heavy {number}", work(done, "heavy", 10_000, asked.budget))
+        requested.add(f"heavy {number}", work(done, "heavy", 10_000, requested.budget))
     for _ in range(20):
-        asked.run()
+        requested.run()
     for tick in range(20):
         done.clear()
-        asked.add("light", work(done, f"light {tick}", 1, asked.budget))
-        asked.run()
+        requested.add("light", work(done, f"light {tick}", 1, requested.budget))
+        requested.run()
         assert f"light {tick}" in done
         assert len(done) <= limits.MATCHING_STEPS_MAX // PIECE + 1
 
 
 def test_matching_starves_no_line_however_many_new_ones_arrive() -> None:
     done: list[str] = []
-    asked = Matching(lambda: 0.0)
-    asked.add("old", work(done, "old", 1000, asked.budget))
-    asked.run()
+    requested = Matching(lambda: 0.0)
+    requested.add("old", work(done, "old", 1000, requested.budget))
+    requested.run()
     done.clear()
     for tick in range(10):
         for number in range(100):
-            asked.add(f"new {tick} {number}", work(done, "new", 1000, asked.budget))
-        asked.run()
+            requested.add(f"new {tick} {number}", work(done, "new", 1000, requested.budget))
+        requested.run()
     assert done.count("old") > 20
 
 
 def test_matching_runs_a_line_in_order_and_skips_cancelled_jobs() -> None:
     done: list[str] = []
-    asked = Matching(lambda: 0.0)
+    requested = Matching(lambda: 0.0)
     for seq in range(3):
-        asked.add("line", work(done, str(seq), 100, asked.budget), (7, seq))
-    asked.run()
-    asked.cancel((7, 1))
-    while asked.is_due:
-        asked.run()
+        requested.add("line", work(done, str(seq), 100, requested.budget), (7, seq))
+    requested.run()
+    requested.cancel((7, 1))
+    while requested.is_due:
+        requested.run()
     assert done == ["0"] * 100 + ["2"] * 100
 
 
@@ -90,9 +90,9 @@ def test_matching_stops_at_the_ticks_time_limit(monkeypatch: pytest.MonkeyPatch)
             if budget.is_spent:
                 yield
 
-    asked = Matching(lambda: now_s)
-    asked.add("slow", slow(asked.budget))
-    asked.run()
+    requested = Matching(lambda: now_s)
+    requested.add("slow", slow(requested.budget))
+    requested.run()
     assert len(done) <= 5
 
 
@@ -119,17 +119,17 @@ def ready(cluster: MemoryCluster) -> int:
 def test_publish_is_rerouted_when_a_subscription_changes() -> None:
     cluster = started()
     cluster.do(PutSubscription("t", "s", "q", "#"))
-    asked, block = list[int](), encode_block([(b"x", b"")])
+    requested, block = list[int](), encode_block([(b"x", b"")])
     for change in range(20):
         for number in range(10):
             if number == 5:
                 cluster.ask(PutSubscription("t", "s", "q", "#", enveloped=change % 2 == 0))
-            asked.append(cluster.ask(Publish("t", 1), block))
+            requested.append(cluster.ask(Publish("t", 1), block))
             if number % 3 == 0:
                 cluster.run(STEP_S)
     cluster.run(1.0)
-    assert all(isinstance(cluster.answer(seq), Published) for seq in asked)
-    assert ready(cluster) == len(asked)
+    assert all(isinstance(cluster.answer(seq), Published) for seq in requested)
+    assert ready(cluster) == len(requested)
 
 
 def test_scheduled_publish_is_rerouted_when_a_subscription_changes() -> None:
@@ -183,9 +183,9 @@ def test_publish_over_the_step_limit_is_refused(monkeypatch: pytest.MonkeyPatch)
 def test_matching_timeout_is_reported_to_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(matching, "TIMEOUT_S", 0.1)
     cluster = started(20, HEAVY)
-    asked = [heavy_publish(cluster), heavy_dry_run(cluster)]
+    requested = [heavy_publish(cluster), heavy_dry_run(cluster)]
     cluster.run(1.0)
-    assert {getattr(cluster.answer(seq), "code", None) for seq in asked} == {refusals.MATCHING_TOO_LONG}
+    assert {getattr(cluster.answer(seq), "code", None) for seq in requested} == {refusals.MATCHING_TOO_LONG}
 
 
 def test_redrive_dry_run_stops_at_the_end_of_its_turn() -> None:

@@ -26,8 +26,8 @@ def store(enveloped: Iterable[bool]) -> MemoryStore:
     """Return a store with a topic that has one subscription per argument, enveloped or not."""
     opened = at_level(MemoryStore())
     subscriptions = [PutSubscription("t", f"s{number}", "q", enveloped=each) for number, each in enumerate(enveloped)]
-    asked: list[Operation] = [PutQueue("q", QueueSettings()), PutTopic("t"), *subscriptions]
-    entry = encode_entry(1, [encode_item(1, seq, each) for seq, each in enumerate(asked, 1)])
+    requested: list[Operation] = [PutQueue("q", QueueSettings()), PutTopic("t"), *subscriptions]
+    entry = encode_entry(1, [encode_item(1, seq, each) for seq, each in enumerate(requested, 1)])
     opened.begin()
     opened.append(1, 1, entry)
     apply(opened, 1, entry)

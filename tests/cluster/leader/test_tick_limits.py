@@ -81,9 +81,9 @@ def test_receives_woken_by_one_batch_are_spread_over_several_entries(
 
 def test_costly_operations_fill_an_entry_sooner(cluster: MemoryCluster, entries: list[machine.Result]) -> None:
     keyed = [Run(1, Options(key=str(number))) for number in range(100)]
-    asked = [cluster.ask(Send("q", 100, keyed), batch(100)) for _ in range(5)]
+    requested = [cluster.ask(Send("q", 100, keyed), batch(100)) for _ in range(5)]
     cluster.run(1.0)
-    assert all(cluster.answer(seq) is not None for seq in asked)
+    assert all(cluster.answer(seq) is not None for seq in requested)
     assert max(len(entry.applied) for entry in entries) == ENTRY_COST_MAX // 100
 
 
@@ -93,9 +93,9 @@ def test_claim_cost_is_the_number_of_records_it_changes(
 ) -> None:
     cluster.do(Send("q", 500, [Run(500, Options(key=key))]), batch(500))
     cluster.do(Receive("q", 500, 60_000, 1))
-    asked = [cluster.ask(settle("q", [Claim(1, first, 100)])) for first in range(1, 500, 100)]
+    requested = [cluster.ask(settle("q", [Claim(1, first, 100)])) for first in range(1, 500, 100)]
     cluster.run(1.0)
-    assert [cluster.answer(seq) for seq in asked] == [Settled([])] * 5
+    assert [cluster.answer(seq) for seq in requested] == [Settled([])] * 5
     assert max(len(entry.applied) for entry in entries) == together
 
 
@@ -107,9 +107,9 @@ def scattered_claims(count: int) -> list[Claim]:
 def test_scattered_acks_cost_more_than_neighbouring_ones(cluster: MemoryCluster, entries: list[machine.Result]) -> None:
     for claims, together in (([Claim(1, 1 + 2 * n, 1) for n in range(32)], 6), (scattered_claims(32), 2)):
         entries.clear()
-        asked = [cluster.ask(Ack("q", claims)) for _ in range(6)]
+        requested = [cluster.ask(Ack("q", claims)) for _ in range(6)]
         cluster.run(0.2)
-        assert None not in [cluster.answer(seq) for seq in asked]
+        assert None not in [cluster.answer(seq) for seq in requested]
         assert max(len(entry.applied) for entry in entries) == together
 
 
@@ -134,30 +134,33 @@ def test_costly_requests_to_one_queue_delay_another_queue_by_three_entries_at_mo
 
 def test_cheap_send_does_not_overtake_a_costly_send_to_the_same_queue(cluster: MemoryCluster) -> None:
     keyed = [Run(1, Options(key=str(number))) for number in range(200)]
-    asked = [*(cluster.ask(Send("q", 200, keyed), batch(200)) for _ in range(3)), cluster.ask(Send("q", 1), batch(1))]
+    requested = [
+        *(cluster.ask(Send("q", 200, keyed), batch(200)) for _ in range(3)),
+        cluster.ask(Send("q", 1), batch(1)),
+    ]
     cluster.run(0.2)
-    assert [cluster.answer(seq).message_id for seq in asked] == [1, 201, 401, 601]
+    assert [cluster.answer(seq).message_id for seq in requested] == [1, 201, 401, 601]
 
 
 def test_cancelled_costly_request_is_never_proposed(cluster: MemoryCluster) -> None:
-    asked = [cluster.ask(Ack("q", scattered_claims(SPANS_MAX))) for _ in range(3)]
+    requested = [cluster.ask(Ack("q", scattered_claims(SPANS_MAX))) for _ in range(3)]
     cluster.replicas["a"].tick()
-    cluster.replicas["a"].cancel(7, asked[-1])
+    cluster.replicas["a"].cancel(7, requested[-1])
     cluster.run(0.2)
-    assert [cluster.answer(seq) is not None for seq in asked] == [True, True, False]
+    assert [cluster.answer(seq) is not None for seq in requested] == [True, True, False]
 
 
 def test_large_notes_are_returned_over_several_ticks(cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "TICK_S", 60.0)
     cluster.do(Send("q", 1), batch(1))
     cluster.do(Receive("q", 1, 60_000, 1))
-    asked = [cluster.ask(AwaitCompletion("q", 1, "", WAIT_MS)) for _ in range(100)]
+    requested = [cluster.ask(AwaitCompletion("q", 1, "", WAIT_MS)) for _ in range(100)]
     cluster.run(STEP_S)
     outbox = cluster.replicas["a"]._outbox
     with patch.object(outbox, "_answer", wraps=outbox._answer) as frames:
         cluster.do(Ack("q", [Claim(1, 1, 1)], notes={1: "n" * NOTE_BYTES_MAX}))
         cluster.run(1.0)
-    assert None not in [cluster.answer(seq) for seq in asked]
+    assert None not in [cluster.answer(seq) for seq in requested]
     assert max(sum(map(len, call.args[1])) for call in frames.call_args_list) < 1.1 * reads.TICK_BYTES_MAX
 
 
@@ -178,13 +181,13 @@ def test_leases_that_expire_together_are_processed_in_steps(
 def test_queries_over_the_ticks_time_limit_wait_for_the_next_tick(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = [cluster.ask(GetQueue("q")) for _ in range(5)]
+    requested = [cluster.ask(GetQueue("q")) for _ in range(5)]
     monkeypatch.setattr(reads, "TICK_S", -1.0)
     cluster.run(1.0)
-    assert [cluster.answer(seq) for seq in asked] == [None] * 5
+    assert [cluster.answer(seq) for seq in requested] == [None] * 5
     monkeypatch.undo()
     cluster.run(STEP_S)
-    assert None not in [cluster.answer(seq) for seq in asked]
+    assert None not in [cluster.answer(seq) for seq in requested]
 
 
 def test_waiting_receive_does_not_keep_its_frame_in_memory() -> None:

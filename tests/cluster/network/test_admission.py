@@ -57,14 +57,14 @@ def test_members_are_accepted(who: str) -> None:
 
 
 def test_replica_with_leader_accepts_only_members() -> None:
-    let_in = {who for who, said in LET_IN.items() if refuse(said, here(has_leader=True)) is None}
+    let_in = {who for who, output in LET_IN.items() if refuse(output, here(has_leader=True)) is None}
     assert LET_IN.keys() - let_in == {"a gateway of a node that is not known here yet", "a member of later times"}
 
 
 @pytest.mark.parametrize("who", KEPT_OUT)
 def test_refusal_states_the_reason(who: str) -> None:
-    said, words = KEPT_OUT[who]
-    refusal = refuse(said, here())
+    output, words = KEPT_OUT[who]
+    refusal = refuse(output, here())
     assert refusal is not None
     assert words in refusal.detail
     assert refusal.removed == ("removed" in who)
@@ -96,8 +96,8 @@ def test_blank_replica_accepts_only_configured_nodes() -> None:
 
 def test_refusal_does_not_reveal_cluster_id() -> None:
     secret = msgspec.structs.replace(MEMBERS, cluster="4c13cf217bf4c4af")
-    for said, _ in KEPT_OUT.values():
-        refusal = refuse(msgspec.structs.replace(said, cluster="x"), here(membership=secret))
+    for output, _ in KEPT_OUT.values():
+        refusal = refuse(msgspec.structs.replace(output, cluster="x"), here(membership=secret))
         assert refusal is not None
         assert secret.cluster not in refusal.detail
 

@@ -201,8 +201,8 @@ async def test_duplicate_name_with_other_store_is_detected(mine: Mine, other: Ot
 
 
 async def test_unexpected_task_exit_is_reported_immediately() -> None:
-    told: list[dict[str, Any]] = []
-    asyncio.get_running_loop().set_exception_handler(lambda loop, context: told.append(context))
+    reported: list[dict[str, Any]] = []
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: reported.append(context))
 
     async def fails() -> None:
         raise ValueError("no")
@@ -220,7 +220,7 @@ async def test_unexpected_task_exit_is_reported_immediately() -> None:
     held[2].cancel()
     await asyncio.wait(held)
     await asyncio.sleep(0)
-    assert [type(context["exception"]) for context in told] == [ValueError, RuntimeError]
+    assert [type(context["exception"]) for context in reported] == [ValueError, RuntimeError]
 
 
 async def test_removed_members_are_dropped_in_deterministic_order(mine: Mine, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -67,12 +67,12 @@ class Host:
         if connection.peer is None:
             if kind != HELLO:
                 raise ValueError("a connection begins with a hello")
-            said = hello_decoder.decode(payload)
-            if connection.certified not in (None, said.name):
+            output = hello_decoder.decode(payload)
+            if connection.certified not in (None, output.name):
                 connection.refuse("not your name")
                 return
-            connection.introduce(said)
-            self.met[said.name] = connection
+            connection.introduce(output)
+            self.met[output.name] = connection
             connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", "n1")))
         elif kind == PING:
             self.pinged.set()

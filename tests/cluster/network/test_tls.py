@@ -59,17 +59,17 @@ def test_handshake_identifies_both_ends(authority: Authority) -> None:
 
 @pytest.mark.parametrize("trouble", ["of another authority", "of an older TLS", "without a certificate"])
 def test_untrusted_peer_is_refused(authority: Authority, other: Authority, trouble: str) -> None:
-    n1, stranger = authority.tls("n1"), other.tls("n2").client_context()
-    stranger.load_verify_locations(authority.files("n3").ca)
+    n1, outsider = authority.tls("n1"), other.tls("n2").client_context()
+    outsider.load_verify_locations(authority.files("n3").ca)
     if trouble == "of an older TLS":
-        stranger = authority.tls("n2").client_context()
-        stranger.maximum_version = stranger.minimum_version = ssl.TLSVersion.TLSv1_2
+        outsider = authority.tls("n2").client_context()
+        outsider.maximum_version = outsider.minimum_version = ssl.TLSVersion.TLSv1_2
     elif trouble == "without a certificate":
-        stranger = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        stranger.check_hostname = False
-        stranger.load_verify_locations(authority.files("n3").ca)
+        outsider = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        outsider.check_hostname = False
+        outsider.load_verify_locations(authority.files("n3").ca)
     with pytest.raises(ssl.SSLError):
-        shake_hands(n1.server_context(), stranger)
+        shake_hands(n1.server_context(), outsider)
 
 
 def test_session_tickets_are_disabled(authority: Authority) -> None:
@@ -142,8 +142,8 @@ def test_unusable_replacement_is_logged_once_and_ignored(
             copy(source, target)
     for _ in range(3):
         assert shake_hands(n1.server_context(), n2.client_context())[2] == serial
-    told = [line for line in log if line["log_level"] == "error"]
-    assert [line["event"] for line in told] == ["new certificates cannot be used, the old ones stay in use"]
+    reported = [line for line in log if line["log_level"] == "error"]
+    assert [line["event"] for line in reported] == ["new certificates cannot be used, the old ones stay in use"]
     authority.files("n1")
     assert shake_hands(n1.server_context(), n2.client_context())[2] != serial, "good ones are taken up again"
 

@@ -185,13 +185,13 @@ def test_follower_tracks_leader_that_slews_back() -> None:
 def test_new_leader_resumes_from_majority_time() -> None:
     """This holds even if the new leader itself has received few timestamps."""
     trio = MemoryCluster()
-    leader, (heir, other) = busy(trio)
+    leader, (successor, other) = busy(trio)
     ahead_ms = trio.replicas[leader].clock.now_ms() + 60_000
     trio.replicas[other].clock.observe(ahead_ms)
-    trio.replicas[leader].engine.transfer(heir)
+    trio.replicas[leader].engine.transfer(successor)
     trio.run(0.5)
-    assert trio.leader == heir
-    assert trio.replicas[heir].clock.now_ms() >= ahead_ms
+    assert trio.leader == successor
+    assert trio.replicas[successor].clock.now_ms() >= ahead_ms
 
 
 def test_full_restart_from_old_checkpoint_leaves_no_future_lease(monkeypatch: pytest.MonkeyPatch) -> None:

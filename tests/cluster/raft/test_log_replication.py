@@ -175,8 +175,8 @@ def test_replication_resumes_after_snapshot() -> None:
     harness.tick(
         ("c", AppendResponse(1, False, harness.got(AppendEntries, "c")[0].prev_index, 0, 3, 0.0, 0, True, True))
     )
-    (told,) = harness.got(SnapshotNeeded, "c")
-    assert told.sources == ["b", "a"], "the leader is the last choice"
+    (reported,) = harness.got(SnapshotNeeded, "c")
+    assert reported.sources == ["b", "a"], "the leader is the last choice"
     harness.tick(("c", SnapshotProgress(1, 3, 40, 0)))
     assert harness.engine.snapshot_percent("c") == 40
     harness.tick(("c", SnapshotProgress(1, 3, 90, first_index)), propose=tuple("abcdefgh"))
@@ -253,16 +253,16 @@ def test_leader_steps_down_on_higher_term() -> None:
 
 
 def test_conflicting_peer_is_ignored_without_crashing() -> None:
-    told: list[tuple[str, str]] = []
-    harness = EngineHarness(contradicted=lambda *words: told.append(words))
+    reported: list[tuple[str, str]] = []
+    harness = EngineHarness(contradicted=lambda *words: reported.append(words))
     harness.lead()
     harness.tick(("b", harness.ack(9)), ("b", harness.ack(2, term=7)), ("c", harness.append(START, term=1)))
-    assert told == [("b", "b acknowledges entry 9, but the log ends at 2"), ("c", "c and a both lead in term 1")]
+    assert reported == [("b", "b acknowledges entry 9, but the log ends at 2"), ("c", "c and a both lead in term 1")]
     assert harness.engine.is_leader, "what they say after it is not heard either"
 
     harness.connect("b", "c")
     harness.tick(("b", harness.append((2, 5), (5, "x"), term=5)))
-    assert told[2:] == [("b", "entry 2 is committed, but the leader has a different entry of term 5")]
+    assert reported[2:] == [("b", "entry 2 is committed, but the leader has a different entry of term 5")]
     assert harness.engine.is_leader, "nor does it follow whom it cannot follow"
     harness.tick(("c", harness.ack(2)), propose=("y",))
     harness.tick(("c", harness.ack(3)))

@@ -151,31 +151,31 @@ def test_long_divergent_log_is_resolved_by_one_rejection() -> None:
 
 
 def test_handover_is_quick_and_loses_nothing() -> None:
-    world, leader, (heir, _other) = grown()
+    world, leader, (successor, _other) = grown()
     labels = [world.propose(leader, label) for label in range(100, 110)]
-    world.nodes[leader].notices.append(lambda engine: engine.transfer(heir))
-    assert world.run_until(lambda: world.engine(heir).is_leader, 1.0) < 0.1
-    commit(world, heir, 200)
+    world.nodes[leader].notices.append(lambda engine: engine.transfer(successor))
+    assert world.run_until(lambda: world.engine(successor).is_leader, 1.0) < 0.1
+    commit(world, successor, 200)
     world.run(0.2)
     world.check_all_caught_up()
     assert sum(label in world.acknowledged for label in labels) in (0, len(labels))
 
 
 def test_handover_picks_most_up_to_date_follower() -> None:
-    world, leader, (lagging, heir) = grown()
+    world, leader, (lagging, successor) = grown()
     world.block(leader, lagging)
     commit(world, leader, 2)
     world.nodes[leader].notices.append(lambda engine: engine.transfer())
-    world.run_until(lambda: world.engine(heir).is_leader, 1.0)
+    world.run_until(lambda: world.engine(successor).is_leader, 1.0)
 
 
 def test_handover_times_out() -> None:
-    world, leader, (heir, _other) = grown()
-    world.block(leader, heir)
+    world, leader, (successor, _other) = grown()
+    world.block(leader, successor)
     world.propose(leader, 2)
     world.run(0.1)
     engine = world.engine(leader)
-    world.nodes[leader].notices.append(lambda engine: engine.transfer(heir))
+    world.nodes[leader].notices.append(lambda engine: engine.transfer(successor))
     world.run(0.2)
     assert not engine.may_propose
     with pytest.raises(NotLeaderError):

@@ -106,7 +106,7 @@ def test_snapshot_bodies_ahead_of_new_leader_do_not_block_quorum(ward: DiskClust
     that includes that entry.
     """
     source = ward.leader
-    receiver, heir = (name for name in ward.names if name != source)
+    receiver, successor = (name for name in ward.names if name != source)
 
     def save() -> None:
         for lifecycle in ward.lifecycles.values():
@@ -120,15 +120,15 @@ def test_snapshot_bodies_ahead_of_new_leader_do_not_block_quorum(ward: DiskClust
     save()
     ward.run(3.0)
     send(ward, 66)
-    assert ward.replicas[heir].engine.commit_index < ward.replicas[source].engine.commit_index
-    ward.stop(heir)
+    assert ward.replicas[successor].engine.commit_index < ward.replicas[source].engine.commit_index
+    ward.stop(successor)
     save()
     ward.start(receiver)
     ward.run_until(lambda: ward.replicas[receiver].engine._snapshot_receiver._has_all_bodies)
     assert ward.replicas[receiver].engine.applied_index < ward.replicas[source].engine.applied_index
     ward.stop(source)
-    ward.start(heir)
-    ward.run_until(lambda: ward.replicas[heir].report().serving)
+    ward.start(successor)
+    ward.run_until(lambda: ward.replicas[successor].report().serving)
     check_it_serves(ward, receiver, 69)
 
 

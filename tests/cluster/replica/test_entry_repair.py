@@ -126,9 +126,9 @@ def test_zeroed_message_is_repaired_and_not_delivered_empty(cluster: DiskCluster
         file.seek(path.read_bytes().index(MARKS[0]) - ROW_BYTES)
         file.write(bytes(512))
     flip(cluster.path(leader), MARKS[5])
-    asked = cluster.ask(Receive("q", 1, 100, 1))
+    requested = cluster.ask(Receive("q", 1, 100, 1))
     cluster.run_until(lambda: damages(cluster)[leader] == (2, 2) and is_healthy(cluster))
-    assert cluster.answer(asked) is None
+    assert cluster.answer(requested) is None
     cluster.run(0.2)
     check_all_messages_on(cluster, leader)
 

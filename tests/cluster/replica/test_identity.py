@@ -21,36 +21,36 @@ class Asked:
 
 
 def test_blank_replica_durably_adopts_the_id_of_its_first_leader() -> None:
-    asked = Asked()
-    harness = EngineHarness(belong=asked)
+    requested = Asked()
+    harness = EngineHarness(belong=requested)
     harness.connect("b", "c", initialized=True)
     harness.tick()
     assert harness.engine.is_blank, "being connected binds it to nobody"
     harness.tick(("b", harness.append(START, (1, "x"), term=1)))
     harness.tick(("c", harness.append((2, 1), (2, "y"), term=2)))
-    again = EngineHarness(store=harness.store.crashed(), belong=asked)
+    again = EngineHarness(store=harness.store.crashed(), belong=requested)
     again.connect("b", "c", initialized=True)
     again.tick(("c", again.append((3, 2), term=2)))
     assert again.engine.membership.cluster == "of b"
-    assert asked.nodes == ["b"]
+    assert requested.nodes == ["b"]
 
 
 def test_first_election_adopts_the_candidates_id_or_generates_one() -> None:
-    asked = Asked()
-    voter = EngineHarness(belong=asked)
+    requested = Asked()
+    voter = EngineHarness(belong=requested)
     voter.connect("b", "c")
     voter.tick(("b", RequestVote(1, 1, 0, forced=False)))
-    EngineHarness(belong=asked).elect()
-    assert asked.nodes == ["b", None]
+    EngineHarness(belong=requested).elect()
+    assert requested.nodes == ["b", None]
 
 
 def test_replica_with_data_keeps_its_original_cluster_id() -> None:
     """Stores of earlier releases never adopted a cluster id."""
-    asked, old = Asked(), EngineHarness()
+    requested, old = Asked(), EngineHarness()
     old.lead()
-    harness = EngineHarness(store=old.store.crashed(), belong=asked)
+    harness = EngineHarness(store=old.store.crashed(), belong=requested)
     harness.lead()
-    assert (harness.engine.membership.cluster, asked.nodes) == ("", [])
+    assert (harness.engine.membership.cluster, requested.nodes) == ("", [])
 
 
 def test_cluster_id_depends_only_on_the_founders_data_ids() -> None:

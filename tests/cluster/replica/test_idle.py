@@ -297,9 +297,9 @@ def test_read_over_the_ticks_limit_is_answered_in_the_next_tick(monkeypatch: pyt
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     cluster.run(1.0)
     monkeypatch.setattr(trimaran.cluster.leader.reads, "ENTRY_RECEIVE_BYTES_MAX", 0)
-    asked = [cluster.ask(Browse("q", 0, 1)) for _ in range(2)]
+    requested = [cluster.ask(Browse("q", 0, 1)) for _ in range(2)]
     cluster.run(0.02)
-    assert all(isinstance(cluster.answer(seq), MessageList) for seq in asked)
+    assert all(isinstance(cluster.answer(seq), MessageList) for seq in requested)
 
 
 def test_idle_replica_keeps_its_staleness_current() -> None:

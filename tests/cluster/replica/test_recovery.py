@@ -71,9 +71,9 @@ def test_recovery_makes_the_survivor_sole_leader_with_all_its_data(initialized: 
 
 
 def test_recovery_overrides_a_membership_change_in_flight() -> None:
-    under_way = FOUNDERS.with_learner("d", "D")
-    store = survivor(commit=1, entries=[(4, encode_membership(under_way))])
-    assert summarize(store, FOUNDERS).membership == under_way
+    in_flight = FOUNDERS.with_learner("d", "D")
+    store = survivor(commit=1, entries=[(4, encode_membership(in_flight))])
+    assert summarize(store, FOUNDERS).membership == in_flight
     recover(store, FOUNDERS, "a", "A", "new")
     harness = start(store)
     assert harness.engine.is_leader

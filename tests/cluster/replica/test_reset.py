@@ -477,8 +477,8 @@ def test_damaged_leader_serves_no_requests(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_reset_poll_counts_only_the_current_round() -> None:
-    asked: list[Message] = []
-    repair = ResetPoll("a", "damaged", voters=lambda: "abcde", broadcast=asked.append)
+    requested: list[Message] = []
+    repair = ResetPoll("a", "damaged", voters=lambda: "abcde", broadcast=requested.append)
     repair.step(0.0)
     for node in "abc":
         repair.on_approval(node, ResetApproved(1, 1))
@@ -491,7 +491,7 @@ def test_reset_poll_counts_only_the_current_round() -> None:
     assert not repair.is_reset_approved, "this was said too long ago"
     repair.on_approval("b", ResetApproved(1, 2))
     assert repair.is_reset_approved
-    assert [message.round for message in asked if isinstance(message, ResetRequest)] == [1, 2]
+    assert [message.round for message in requested if isinstance(message, ResetRequest)] == [1, 2]
 
 
 @pytest.mark.parametrize("finds_it", ["before anything", "set aside"])

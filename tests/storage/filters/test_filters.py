@@ -78,8 +78,8 @@ def test_docs_invalid_filter_examples(policy: str, position: str, reason: str) -
 
 
 def test_docs_state_the_limits() -> None:
-    told = set(map(int, re.findall(r"^\| (\d+) \|", PAGE, re.M)))
-    assert told == {
+    reported = set(map(int, re.findall(r"^\| (\d+) \|", PAGE, re.M)))
+    assert reported == {
         limits.FILTER_BYTES_MAX,
         limits.FILTER_KEYS_MAX,
         limits.FILTER_COMBINATIONS_MAX,

@@ -54,31 +54,31 @@ def agrees(condition: Any, values: list[Any]) -> bool:
 def holds(condition: Any, value: Any) -> bool:
     if not isinstance(condition, dict):
         return same(condition, value)
-    ((name, wish),) = condition.items()
+    ((name, params),) = condition.items()
     if name == "exists":
         return True
     if name == "anything-but":
-        if isinstance(wish, dict):
-            ((inner, patterns),) = wish.items()
+        if isinstance(params, dict):
+            ((inner, patterns),) = params.items()
             return not any(holds({inner: pattern}, value) for pattern in listed(patterns))
-        return not any(same(unwanted, value) for unwanted in listed(wish))
+        return not any(same(unwanted, value) for unwanted in listed(params))
     if name == "numeric":
-        pairs = zip(wish[::2], wish[1::2], strict=True)
+        pairs = zip(params[::2], params[1::2], strict=True)
         return is_number(value) and all(compare(sign, value, bound) for sign, bound in pairs)
     if not isinstance(value, str):
         return False
-    if isinstance(wish, dict):
-        return holds({name: wish["equals-ignore-case"].lower()}, value.lower())
+    if isinstance(params, dict):
+        return holds({name: params["equals-ignore-case"].lower()}, value.lower())
     if name == "cidr":
         try:
-            return ipaddress.ip_address(value) in ipaddress.ip_network(wish, strict=False)
+            return ipaddress.ip_address(value) in ipaddress.ip_network(params, strict=False)
         except ValueError:
             return False
     return {
-        "prefix": value.startswith(wish),
-        "suffix": value.endswith(wish),
-        "equals-ignore-case": value.lower() == wish.lower(),
-        "wildcard": re.fullmatch(".*".join(map(re.escape, wish.split("*"))), value, re.DOTALL) is not None,
+        "prefix": value.startswith(params),
+        "suffix": value.endswith(params),
+        "equals-ignore-case": value.lower() == params.lower(),
+        "wildcard": re.fullmatch(".*".join(map(re.escape, params.split("*"))), value, re.DOTALL) is not None,
     }[name]
 
 
@@ -232,8 +232,8 @@ def test_prefix_and_suffix_equal_wildcards_with_one_star(value: str, text: str) 
     escaped = text.replace("\\", "\\\\").replace("*", "\\*")
     for name, pattern in (("prefix", escaped + "*"), ("suffix", "*" + escaped)):
         plain, starred = (
-            compile_filter(json.dumps({"k": [{operator: wish}]}))
-            for operator, wish in ((name, text), ("wildcard", pattern))
+            compile_filter(json.dumps({"k": [{operator: params}]}))
+            for operator, params in ((name, text), ("wildcard", pattern))
         )
         for candidate in (value, text + value, value + text):
             assert plain.matches({"k": candidate}) == starred.matches({"k": candidate})

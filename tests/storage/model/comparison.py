@@ -158,7 +158,7 @@ class ModelComparison(RuleBasedStateMachine):
     def publish(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
         """Publish as a leader does: apply pending changes of subscriptions first, then route."""
         changes = PutTopic | DeleteTopic | PutSubscription | DeleteSubscription
-        if any(isinstance(asked, changes) for _, _, asked, _ in self.pending):
+        if any(isinstance(requested, changes) for _, _, requested, _ in self.pending):
             self.propose()
         self.publish_without_flush(operation, bodies, more=more)
 

@@ -187,9 +187,9 @@ class Redrives:
         assert step.upto > task.after or step.upto >= task.until_id - 1, "it gets on"
         assert step.upto < max(task.until_id, task.after + 1)
         wanted = FILTERS[task.operation.filter]
-        asked = [m for m in queue.messages if task.after < m.message_id <= step.upto and self.where(task, queue, m)]
-        assert ids == [m.message_id for m in asked if wanted(m) and not m.token]
-        assert step.held == sum(wanted(m) for m in asked if m.token)
+        requested = [m for m in queue.messages if task.after < m.message_id <= step.upto and self.where(task, queue, m)]
+        assert ids == [m.message_id for m in requested if wanted(m) and not m.token]
+        assert step.held == sum(wanted(m) for m in requested if m.token)
         assert step.looked == sum(task.after < m.message_id <= step.upto for m in queue.messages)
 
     def _look_back(self, task: Task, step: StepRedrive, ids: list[int]) -> None:

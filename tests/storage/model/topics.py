@@ -104,13 +104,13 @@ class Topics:
     def publish(self, topic: Topic, operation: Publish, bodies: list[Body]) -> Outcome:
         """Send to each queue in turn, and restore a copy of the previous state if one refuses."""
         count = operation.count
-        wishes = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * count
+        requests = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * count
         keys = operation.routing_keys or [""] * count
         forms = [bodies[:count], bodies[-count:]]
-        for position, wish in enumerate(wishes):
-            if topic.fifo and not wish.group:
+        for position, params in enumerate(requests):
+            if topic.fifo and not params.group:
                 return Refused(refusals.GROUP_REQUIRED, 0, position)
-        originals, repeats = self.repeats(topic, operation, wishes)
+        originals, repeats = self.repeats(topic, operation, requests)
         before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.registrations.known), []
         served: set[tuple[str, int]] = set()
         for name, subscription in sorted(topic.subscriptions.items()):
@@ -135,9 +135,9 @@ class Topics:
             for destination, mine in takers:
                 if destination is None or not mine:
                     continue
-                reported = self.send(topic, operation.topic, destination, mine, wishes, form)
+                reported = self.send(topic, operation.topic, destination, mine, requests, form)
                 if isinstance(reported, Refused) and destination is queue and instead is not None:
-                    destination, reported = instead, self.send(topic, operation.topic, instead, mine, wishes, form)
+                    destination, reported = instead, self.send(topic, operation.topic, instead, mine, requests, form)
                 to = next(each for each, known in self.model.queues.items() if known is destination)
                 if isinstance(reported, Refused):
                     self.model.queues, self.model.registrations.known = before, seen
@@ -172,11 +172,11 @@ class Topics:
         """The topic's originals if the publish succeeds, and the original of each repeat by its position."""
         now_ms, repeats = self.model.now_ms, {}
         originals = {key: each for key, each in topic.originals.items() if each.at_ms + TOPIC_DEDUP_MS > now_ms}
-        for position, wish in enumerate(wishes):
-            key = wish.group if topic.labels.get("FifoThroughputScope") == "MessageGroup" else "", wish.dedup_id
+        for position, params in enumerate(wishes):
+            key = params.group if topic.labels.get("FifoThroughputScope") == "MessageGroup" else "", params.dedup_id
             if key in originals:
                 repeats[position] = originals[key]
-            elif self.model.level >= 8 and topic.fifo and wish.dedup_id:
+            elif self.model.level >= 8 and topic.fifo and params.dedup_id:
                 external_id = operation.external_ids[position] if operation.external_ids else ""
                 originals[key] = Original(topic.next_id + position, now_ms, external_id)
         return originals, repeats
@@ -191,12 +191,12 @@ class Topics:
         """Send messages, by their positions, to one queue."""
         wanted = [wishes[position] for position in mine]
         if queue.settings.groups:
-            wanted = [msgspec.structs.replace(wish, priority=0) for wish in wanted]
+            wanted = [msgspec.structs.replace(params, priority=0) for params in wanted]
         if topic.fifo and not queue.settings.fifo:
-            wanted = [msgspec.structs.replace(wish, group="") for wish in wanted]
+            wanted = [msgspec.structs.replace(params, group="") for params in wanted]
             queue.lent_window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
-        send = Send("", len(mine), [Run(1, wish) for wish in wanted])
+        send = Send("", len(mine), [Run(1, params) for params in wanted])
         outcome = self.model.sending.send(queue, send, [form[position] for position in mine])
         queue.lent_window_ms = 0
         if isinstance(outcome, Refused):
