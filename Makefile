@@ -43,6 +43,8 @@ run: $(VENV)/node
 	@echo "==> starting three nodes"
 	@$(BIN)/trimaran local
 
+# Three workers keep two cores busy, because tests with real nodes spend much of their time waiting.
+PARALLEL := --numprocesses 3 --dist loadfile
 test: $(VENV)/ready
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -53,9 +55,12 @@ test: $(VENV)/ready
 	@$(BIN)/python -m tests.clients.suites
 	@$(BIN)/python -m tests.deploy.promtool
 	@$(BIN)/python -m tests.console.browser
-	$(BIN)/python -m pytest -m "not processes" --numprocesses 2 --dist worksteal
-	$(BIN)/python -m pytest -m "processes and not alone" --numprocesses 2 --dist loadfile
-	$(BIN)/python -m pytest -m alone
+	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
+	$(BIN)/python -m pytest -m alone $(shell grep -rl "mark.alone" --include="test_*.py" tests)
+
+test-extended: $(VENV)/ready
+	@$(BIN)/python -m tests.chaos --install
+	$(BIN)/python -m pytest -m extended $(PARALLEL)
 
 # Builds the manual in site/. A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
 .PHONY: docs

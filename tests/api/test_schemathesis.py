@@ -90,6 +90,7 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Asked]:
 
 @pytest.mark.parametrize("mode", [GenerationMode.POSITIVE, GenerationMode.NEGATIVE], ids=["sound", "unsound"])
 @pytest.mark.parametrize("operation", OPERATIONS, ids=[operation.label for operation in OPERATIONS])
+@pytest.mark.extended
 def test_responses_conform_to_the_openapi_description(
     asked: Asked, operation: APIOperation, mode: GenerationMode
 ) -> None:

@@ -120,6 +120,7 @@ def loops() -> str:
 
 @pytest.mark.usefixtures("world")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+@pytest.mark.extended
 async def test_chaos_cleanup_leaves_nothing_after_an_interrupted_run(tmp_path: Path, number: signal.Signals) -> None:
     process = await asyncio.create_subprocess_exec(
         *(*CHAOS, "--seconds", "60", "--faults", "pause-one"),

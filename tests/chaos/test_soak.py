@@ -16,6 +16,7 @@ from tests.processes.nodes import Cluster, eventually
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.extended
 async def test_soak_passes_until_the_leader_is_lost(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -38,6 +39,7 @@ async def test_soak_passes_until_the_leader_is_lost(tmp_path: Path) -> None:
         assert "requests failed" in troubles
 
 
+@pytest.mark.extended
 async def test_soak_backlog_grows_and_shrinks_and_detects_a_foreign_message(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

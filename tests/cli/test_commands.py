@@ -234,7 +234,7 @@ def test_access_keys_are_created_used_and_revoked(
     trimaran: Trimaran, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    assert "everything" in trimaran("keys")[1]
+    assert "full access" in trimaran("keys")[1]
     code, out, _ = trimaran("keys", "create", "--role", "admin", "--save", "--note", "mine")
     saved = (tmp_path / "trimaran" / "key").read_text().strip()
     assert (code, saved in out) == (0, True)

@@ -121,7 +121,7 @@ async def test_local_restarts_a_killed_node_and_stops_all_on_sigterm(local: Loca
     os.killpg(groups[0], signal.SIGKILL)
 
     async def restarted() -> bool:
-        return "n1 has ended with code -9: starting it again" in local.output.read_text() and local.ready(0)
+        return "n1 exited with code -9: restarting it" in local.output.read_text() and local.ready(0)
 
     await eventually(restarted, "n1 is back")
     local.process.send_signal(signal.SIGTERM)

@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 SENT = 30
 
 
+@pytest.mark.extended
 async def test_broadcast_reaches_every_worker_once_when_the_leader_is_killed(
     cluster: Cluster, admin: Key, tmp_path: Path
 ) -> None:

@@ -47,6 +47,7 @@ async def restart(cluster):
 
 
 @pytest.mark.processes
+@pytest.mark.extended
 async def test_cluster_without_seal_key_serves_messages_but_never_runs_with_access_keys(tmp_path):
     cluster = Cluster(tmp_path, 2)
     for node in cluster.nodes.values():

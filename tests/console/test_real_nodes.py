@@ -12,6 +12,7 @@ from tests.processes.nodes import Cluster, eventually
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.extended
 async def test_live_page_follows_a_failover_and_the_loss_of_the_majority(chromium: Browser, tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster, chromium.tab() as tab:
 

@@ -87,7 +87,11 @@ def zip_archive(source, _):
 
 @pytest.mark.parametrize(
     "way",
-    [wheel, sdist, *(pytest.param(way, marks=needs_git) for way in (git_url, git_url_without_symlinks, zip_archive))],
+    [
+        pytest.param(zip_archive, marks=needs_git),
+        *(pytest.param(way, marks=pytest.mark.extended) for way in (wheel, sdist)),
+        *(pytest.param(way, marks=[needs_git, pytest.mark.extended]) for way in (git_url, git_url_without_symlinks)),
+    ],
 )
 def test_install_is_complete_and_sends_and_receives(way, source, tmp_path, monkeypatch):
     expected = package_files(source)
@@ -100,6 +104,7 @@ def test_install_is_complete_and_sends_and_receives(way, source, tmp_path, monke
 
 
 @needs_git
+@pytest.mark.extended
 async def test_editable_install_works_in_a_clone_without_symlinks(source, tmp_path):
     """This is how `make run` installs."""
     git(tmp_path, "clone", "--quiet", "--config", "core.symlinks=false", committed(source), "clone")

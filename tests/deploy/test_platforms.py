@@ -129,6 +129,7 @@ for commands in COMMANDS.values():
 @pytest.mark.processes
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("processes", ["1", "2"])
+@pytest.mark.extended
 async def test_work_on_windows_finishes_running_tasks_after_ctrl_c(url, processes, tmp_path):
     (tmp_path / "shop.py").write_text(APPLICATION)
     environment, log = simulated("win32", TRIMARAN_URL=url), tmp_path / "log"
@@ -142,10 +143,10 @@ async def test_work_on_windows_finishes_running_tasks_after_ctrl_c(url, processe
 
     async def is_running():
         assert worker.returncode is None, log.read_text()
-        return (tmp_path / "started").exists() and log.read_text().count("at a time") == int(processes)
+        return (tmp_path / "started").exists() and log.read_text().count("worker started") == int(processes)
 
     async def is_stopping():
-        return "stopping: 1 tasks" in log.read_text()
+        return "stopping: 1 running tasks" in log.read_text()
 
     try:
         await eventually(is_running, "the task runs", TIMEOUT_S)

@@ -85,6 +85,7 @@ async def test_notifications_are_sent_once_when_the_leader_and_the_worker_are_ki
 
 
 @pytest.mark.processes
+@pytest.mark.extended
 async def test_orders_are_paid_once_when_the_leader_and_payments_are_killed(
     cluster: Cluster, start: Start, tmp_path: Path
 ) -> None:
@@ -129,6 +130,7 @@ async def test_orders_are_paid_once_when_the_leader_and_payments_are_killed(
 
 
 @pytest.mark.processes
+@pytest.mark.extended
 async def test_saga_and_fair_tenants_complete_when_the_leader_is_killed(cluster: Cluster) -> None:
     saga = asyncio.create_task(order_saga.run(40))
 

@@ -29,10 +29,12 @@ LONG_TIMEOUTS = ("--election-min-ms", "3000", "--election-max-ms", "4000", "--re
 """Flags for a cluster that must keep its leader even when a busy machine stalls a node."""
 
 
-FIRST_PORT, PORTS = 15_000, 17_000
-"""The range of test ports. It is below the ephemeral range, so outgoing connections cannot take a port first."""
+PORTS = 17_000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+FIRST_PORT = 15_000 + PORTS * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+"""This process's range of test ports. Parallel workers get disjoint ranges, because a port that was handed out stays
+unbound for seconds while its node starts. All are below the ephemeral range, which outgoing connections use."""
 _ports = itertools.count(os.getpid() * 41)
-"""Parallel test processes start at different offsets in the range, so that their nodes do not collide."""
+"""Separate test runs start at different offsets in the range."""
 
 
 def free_ports(count: int) -> list[int]:

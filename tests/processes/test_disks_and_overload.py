@@ -221,6 +221,7 @@ async def test_raft_port_closes_unauthenticated_connections_unread(cluster: Clus
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
 
 
+@pytest.mark.extended
 async def test_concurrent_large_receives_all_succeed(cluster: Cluster) -> None:
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
     for _ in range(8):
@@ -243,7 +244,7 @@ async def test_connection_limit_rejects_excess_clients_and_serves_the_others(tmp
     async with limited as cluster:
         node = cluster.nodes["n1"]
         host, _, port = node.url.removeprefix("http://").rpartition(":")
-        assert b"fewer client connections than are set" in node.log.read_bytes()
+        assert b"connection limit lowered" in node.log.read_bytes()
         first = await asyncio.open_connection(host, int(port))
         crowd = [await asyncio.open_connection(host, int(port)) for _ in range(200)]
         try:

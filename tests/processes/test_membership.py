@@ -56,6 +56,7 @@ async def check_removed(cluster: Cluster, name: str) -> None:
     assert f"{name} was removed" in problem["detail"]
 
 
+@pytest.mark.extended
 async def test_membership_grows_to_five_and_shrinks_to_three_under_load(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
@@ -95,6 +96,7 @@ async def test_membership_grows_to_five_and_shrinks_to_three_under_load(tmp_path
         assert (await cluster.ok("n5", "GET", "/v1/cluster"))["shards"][0]["term"] <= term + 1, "nobody disturbed them"
 
 
+@pytest.mark.extended
 async def test_node_replacement_works_and_non_members_log_why_they_are_rejected(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
@@ -193,7 +195,7 @@ async def test_recovery_from_single_survivor_keeps_lost_nodes_out(
         await wait_for_voters(cluster, leader, leader)
         assert (await cluster.counts(leader, "q"))["ready"] == 100
         cluster.nodes[stale].start()
-        await wait_for_log(cluster, stale, "recovered by force, it cannot come back")
+        await wait_for_log(cluster, stale, "recovered by force, it cannot rejoin")
         await wait_for_log(cluster, wiped, "its name cannot be reused")
         await check_removed(cluster, wiped)
         cluster.nodes[stale].kill()

@@ -72,6 +72,7 @@ async def send_12_mib(cluster: Cluster) -> int:
     return small
 
 
+@pytest.mark.extended
 async def test_large_request_on_narrow_links_fails_no_other_request(tmp_path: Path) -> None:
     async with narrow_cluster(tmp_path, LONG_TIMEOUTS) as cluster:
         small = await send_12_mib(cluster)

@@ -59,6 +59,7 @@ async def command(node, *arguments):
     return process.returncode, output.decode()
 
 
+@pytest.mark.extended
 async def test_resync_resolves_three_different_states_with_the_command_that_doctor_names(tmp_path):
     async with Cluster(tmp_path, extra=QUICK_SCRUB) as cluster:
         n1 = cluster.nodes["n1"]

@@ -96,6 +96,7 @@ async def test_tls_new_member_needs_a_certificate(cluster: TlsCluster) -> None:
     assert await cluster.ok("n4", "POST", "/v1/queues/q/messages", {"body": "x"})
 
 
+@pytest.mark.extended
 async def test_tls_certificates_and_ca_rotate_without_downtime(cluster: TlsCluster, tmp_path: Path) -> None:
     old, new = cluster.authority, Authority(tmp_path / "new")
     load = Load(cluster, list(cluster.nodes), LoadProfile(producers=2, consumers=2))
@@ -225,6 +226,7 @@ async def undisturbed_load(cluster: TlsCluster) -> AsyncIterator[str]:
     assert not any(line["event"] == "replica disconnected" for line in cluster.log(leader))
 
 
+@pytest.mark.extended
 async def test_tls_hostile_connections_are_closed_unread_while_the_cluster_serves(tmp_path: Path) -> None:
     async with TlsCluster(tmp_path, LONG_TIMEOUTS) as cluster:
         kinds = attacks(cluster, Authority(tmp_path / "other"))

@@ -202,6 +202,7 @@ async def local_cluster(code, directory, port):
         await asyncio.to_thread(process.wait, WAIT_TIMEOUT_S)
 
 
+@pytest.mark.extended
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
     async with local_cluster(checkout(release.name), tmp_path, port := first_port(3)) as request:
         request("PUT", "/v1/queues/q", {})

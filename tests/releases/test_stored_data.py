@@ -14,7 +14,11 @@ pytestmark = pytest.mark.processes
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
 UPGRADES = [
     *(pytest.param(name, False, id=name) for name in RELEASES),
-    *(pytest.param(name, True, id=f"{name}-finished") for name, release in RELEASES.items() if release.level),
+    *(
+        pytest.param(name, True, id=f"{name}-finished", marks=pytest.mark.extended)
+        for name, release in RELEASES.items()
+        if release.level
+    ),
 ]
 """A release with a level is checked at that level and, separately, after the operator has raised it."""
 
@@ -78,6 +82,7 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         await upgrade.check_replicas(cluster)
 
 
+@pytest.mark.extended
 async def test_migration_does_not_double_a_duplicate_that_a_stopped_node_missed(tmp_path):
     """Later rules hash contents differently, so n3 must not apply the entries that it missed by those rules."""
     async with cluster_of("4dba0a8", tmp_path) as cluster:

@@ -80,6 +80,7 @@ BREAKS = {
 
 @pytest.mark.processes
 @pytest.mark.parametrize("part", BREAKS)
+@pytest.mark.extended
 async def test_surface_check_finds_exactly_the_planted_breaks(part, tmp_path):
     release = checkout("1ee666e")  # Unlike the working tree, its text never changes.
     copy = Checkout("a changed copy", tmp_path / "copy", release.module)
