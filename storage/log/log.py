@@ -398,9 +398,12 @@ class DiskLog:
         `finish_compaction`, whether or not it succeeded.
         """
         limit = min(live.index + 1, self.first_index)
+        # After compaction a source segment becomes a spare, but a compacted file is too small for that. Its blocks are
+        # freed, and another program may take them. Ticks need one spare, so the last is never spent on such files.
+        has_spare_to_lose = self.spares.available != 1
         sources: dict[LogFile, list[IndexRange]] = {}
         for first, end, file in self._file_index.spans():
-            if end <= limit:
+            if end <= limit and (has_spare_to_lose or isinstance(file, LogSegment)):
                 sources.setdefault(file, []).append((first, end))
         if not sources:
             return None

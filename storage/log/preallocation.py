@@ -43,6 +43,11 @@ class SparePool:
         self._wanted = wanted
 
     @property
+    def available(self) -> int:
+        """The number of spares that can be taken now."""
+        return len(self._names)
+
+    @property
     def missing(self) -> int:
         """How many spares are missing; negative for a surplus. If `fill` cannot replace them, the disk is full."""
         return self._wanted - len(self._names)

@@ -58,8 +58,14 @@ def allocated_bytes(directory: Path) -> int:
     return found
 
 
-def test_acks_continue_on_a_full_disk_without_new_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once the disk is full no block can be allocated, and the store must not need one."""
+@pytest.mark.parametrize("compacts_repeatedly", [False, True])
+def test_acks_continue_on_a_full_disk_without_new_blocks(
+    monkeypatch: pytest.MonkeyPatch, compacts_repeatedly: bool
+) -> None:
+    """Once the disk is full no block can be allocated, not even a freed one, and the store must not need any."""
+    if compacts_repeatedly:  # as over a long time: each compaction of a compacted file uses up a preallocated one
+        monkeypatch.setattr("trimaran.storage.log.housekeeping.BACKOFF_LOW_SPACE_S", 0)
+        monkeypatch.setattr("trimaran.storage.base.background.BackgroundTask._pause", lambda task, size: None)
     temporary = quick_directory()
     directory = Path(temporary.name)
     store = opened(directory)
@@ -85,6 +91,8 @@ def test_acks_continue_on_a_full_disk_without_new_blocks(monkeypatch: pytest.Mon
             store.keep_from(index)
             if index % 10 == 0:
                 store.request_checkpoint()
+        if compacts_repeatedly and (compacting := store._space.housekeeping._compacting):
+            compacting[0].join()
         if index % 50 == 0:
             highest = max(highest, allocated_bytes(directory))
     assert not live_bodies(store)
