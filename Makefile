@@ -45,6 +45,8 @@ run: $(VENV)/node
 
 # Three workers keep two cores busy, because tests with real nodes spend much of their time waiting.
 PARALLEL := --numprocesses 3 --dist loadfile
+# Naming these files saves collecting all the others again.
+ALONE = $(shell grep -rl "mark.alone" --include="test_*.py" tests)
 test: $(VENV)/ready
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -56,11 +58,12 @@ test: $(VENV)/ready
 	@$(BIN)/python -m tests.deploy.promtool
 	@$(BIN)/python -m tests.console.browser
 	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
-	$(BIN)/python -m pytest -m alone $(shell grep -rl "mark.alone" --include="test_*.py" tests)
+	$(BIN)/python -m pytest -m "alone and not extended" $(ALONE)
 
 test-extended: $(VENV)/ready
 	@$(BIN)/python -m tests.chaos --install
-	$(BIN)/python -m pytest -m extended $(PARALLEL)
+	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
+	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
 
 # Builds the manual in site/. A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
 .PHONY: docs

@@ -73,6 +73,7 @@ async def send_12_mib(cluster: Cluster) -> int:
 
 
 @pytest.mark.extended
+@pytest.mark.alone  # the links are proxies in this process, and look dead to the nodes if it is starved of CPU
 async def test_large_request_on_narrow_links_fails_no_other_request(tmp_path: Path) -> None:
     async with narrow_cluster(tmp_path, LONG_TIMEOUTS) as cluster:
         small = await send_12_mib(cluster)
