@@ -17,6 +17,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from math import inf
 from typing import cast
 
 import msgspec
@@ -28,6 +29,7 @@ from trimaran.api.http.server import GuardedServer
 from trimaran.cli.terminal.output import print_line, print_table
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.runtime import time_slices
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
@@ -98,6 +100,7 @@ class _Socket(asyncio.Transport):
 
 async def run_gateway(kind: str, rounds: int) -> None:
     """Send `rounds` requests on each connection."""
+    time_slices.SLICE_S = inf  # otherwise the count would depend on how fast the machine is
     server = HttpServer(cast(ClusterClient, _Cluster()), HttpSettings())
     await server._runner.setup()
     accept = cast(GuardedServer, server._runner.server)
