@@ -163,9 +163,11 @@ def test_reset_starts_with_the_latest_known_members(
     cluster.start("c")
     lifecycle = cluster.lifecycles["c"]
     lifecycle._membership = remembered
-    patient = RepairStub("c", "a test", last, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0)
+    repair_stub = RepairStub(
+        "c", "a test", last, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0
+    )
     monkeypatch.setattr(RepairStub, "is_reset_approved", True)
-    lifecycle.replica, lifecycle._record = patient, DamageRecord("a test")
+    lifecycle.replica, lifecycle._record = repair_stub, DamageRecord("a test")
     lifecycle.close()
     assert lifecycle.tick() is TickResult.RESTARTED
     assert isinstance(lifecycle.replica, Replica)
@@ -178,13 +180,15 @@ def test_stub_adopts_only_newer_members_of_its_own_cluster() -> None:
     known, later = four.with_voter("d"), four.with_voter("d").without("a")
     assert three.age < four.age < known.age < later.age
     assert four.age < four.without("d").age, "a learner that goes"
-    patient = RepairStub("c", "a test", known, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0)
+    repair_stub = RepairStub(
+        "c", "a test", known, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0
+    )
     for response in (None, three, four, msgspec.structs.replace(later, cluster="another")):
-        patient.deliver("b", ResetApproved(1, 1, response))
-        assert patient.engine.membership == known
-    patient.deliver("b", ResetApproved(1, 1, later))
-    assert patient.engine.membership == later
-    assert patient.engine.memberships.version == 1, "the shard connects to whom it names"
+        repair_stub.deliver("b", ResetApproved(1, 1, response))
+        assert repair_stub.engine.membership == known
+    repair_stub.deliver("b", ResetApproved(1, 1, later))
+    assert repair_stub.engine.membership == later
+    assert repair_stub.engine.memberships.version == 1, "the shard connects to the members that it lists"
 
 
 def test_damaged_log_tail_is_never_treated_as_a_shorter_log(cluster: DiskCluster) -> None:
@@ -510,7 +514,7 @@ def test_members_file_names_the_peers_of_an_unopenable_store(cluster: DiskCluste
         cluster.stop(wrong)
         state_of(path).write_bytes(b"nonsense" * 10_000)
     cluster.start(wrong)
-    patient = cluster.replicas[wrong]
-    assert isinstance(patient, RepairStub)
-    assert patient.engine.membership == record
+    repair_stub = cluster.replicas[wrong]
+    assert isinstance(repair_stub, RepairStub)
+    assert repair_stub.engine.membership == record
     cluster.run_until(lambda: is_healthy(cluster))
