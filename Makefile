@@ -81,7 +81,7 @@ test-terraform: $(VENV)/ready
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
 	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
 lock:
-	$(LOCK) --extra tracing --group dev --output-file requirements.lock
+	$(LOCK) --extra tracing --extra s3 --group dev --output-file requirements.lock
 	$(LOCK) --constraint requirements.lock --output-file requirements-node.lock
 
 bench: $(VENV)/ready
