@@ -48,7 +48,7 @@ COMMANDS = {
         "local": ("serve:local", "Run a development cluster on this machine."),
         "serve": ("serve:serve", "Run a node."),
         "cluster": ("cluster:cluster", "Show the cluster's status; add, remove, replace and upgrade nodes."),
-        "certs": ("certs:certs", "Create TLS certificates for nodes."),
+        "certs": ("setup.certs:certs", "Create TLS certificates for nodes."),
         "doctor": ("doctor:doctor", "List problems and their remedies."),
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
         "dashboards": ("dashboards:dashboards", "Export Grafana dashboards and Prometheus alerts."),

@@ -1,0 +1,1 @@
+"""Commands that prepare the files of a new cluster: configuration, certificates and the seal key."""
