@@ -26,7 +26,7 @@ from trimaran.client.errors import DeadLetter, NotFound
 from trimaran.client.names import NAME, sanitize_name
 from trimaran.client.options import Options
 from trimaran.tasks.app import App
-from trimaran.tasks.worker import current_task
+from trimaran.tasks.running import current_task
 
 TASKS = "django.tasks" if find_spec("django.tasks") is not None else "django_tasks"
 _base = import_module(f"{TASKS}.base")

@@ -16,16 +16,19 @@ Start a worker with `trimaran work MODULE:app`. Tasks run at least once.
 from trimaran.client.aliases import add_legacy_names
 from trimaran.client.errors import DeadLetter, RetryLater, TaskFailed
 from trimaran.tasks.app import App
+from trimaran.tasks.hooks import Failure
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
+from trimaran.tasks.running import RunningTask, current_task
 from trimaran.tasks.task import Task
-from trimaran.tasks.worker import RunningTask, Worker, current_task
+from trimaran.tasks.worker import Worker
 
 __all__ = [
     "App",
     "AsyncJob",
     "Call",
     "DeadLetter",
+    "Failure",
     "Job",
     "Middleware",
     "RetryLater",

@@ -16,12 +16,15 @@ from trimaran.client.errors import AccessDenied, Conflict, NotFound
 from trimaran.client.options import Duration, Options, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
+from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.task import Task, TaskOptions
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+W = TypeVar("W", bound=WorkerHook)
+F = TypeVar("F", bound=FailureHook)
 DEFAULT_QUEUE_SETTINGS: Settings = {
     "attempts_max": 5,
     "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 600_000, "jitter_percent": 20},
@@ -63,6 +66,9 @@ class App(Aliased):
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
         self.schedules: list[TaskSchedule] = []
+        self.start_hooks: list[WorkerHook] = []
+        self.stop_hooks: list[WorkerHook] = []
+        self.failure_hooks: list[FailureHook] = []
         self._key, self._ca = key, ca
         self.connect(urls)
 
@@ -109,6 +115,7 @@ class App(Aliased):
         cron: str = "",
         time_zone: str = "UTC",
         every: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> _Decorator: ...
     def task(
         self,
@@ -120,6 +127,7 @@ class App(Aliased):
         cron: str = "",
         time_zone: str = "UTC",
         every: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> Any:
         """Register a function as a task: `@app.task`, or `@app.task(queue="videos")`.
 
@@ -131,14 +139,18 @@ class App(Aliased):
                 is still waiting or running.
             time_zone: The time zone of `cron`.
             every: An interval, as an alternative to `cron`.
+            timeout: The longest time that an attempt may take. The worker then stops it, and it counts as failed.
 
         Raises:
-            ValueError: A task with this name is already registered.
+            ValueError: A task with this name is already registered, or `timeout` is not positive.
             TypeError: A periodic task has required arguments.
         """
+        if timeout is not None and milliseconds(timeout) <= 0:
+            raise ValueError(f"timeout must be positive, not {timeout!r}: omit it for no limit")
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             task: Task[Any, Any, Any] = Task(self, function, name or function.__name__, queue or self.queue)
+            task.timeout_s = None if timeout is None else milliseconds(timeout) / 1000
             if task.name in self.tasks:
                 raise ValueError(f"a task named {task.name} is already registered: pass name= to one of them")
             self.tasks[task.name] = task
@@ -149,6 +161,21 @@ class App(Aliased):
             return task
 
         return decorate if function is None else decorate(function)
+
+    def on_start(self, hook: W) -> W:
+        """Register a regular or `async` function that each worker calls before it runs its first task."""
+        self.start_hooks.append(hook)
+        return hook
+
+    def on_stop(self, hook: W) -> W:
+        """Register a regular or `async` function that each worker calls at shutdown, after its last task."""
+        self.stop_hooks.append(hook)
+        return hook
+
+    def on_failure(self, hook: F) -> F:
+        """Register a regular or `async` function that is called with a `Failure` when a job's last attempt fails."""
+        self.failure_hooks.append(hook)
+        return hook
 
     def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
         """Internal: call `handler` through the middleware chain."""

@@ -47,11 +47,13 @@ class Task(Aliased, Generic[P, R, T]):
         function: The undecorated function.
         name: The name by which workers look up the task.
         queue: The name of the task's default queue.
+        timeout_s: The time limit of an attempt in seconds, or None.
     """
 
     def __init__(self, app: TaskSender, function: Callable[P, R], name: str, queue: str) -> None:
         self.app, self.function, self.name, self.queue = app, function, name, queue
         self.signature = Signature(function, name)
+        self.timeout_s: float | None = None
         update_wrapper(self, function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:

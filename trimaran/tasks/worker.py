@@ -3,30 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
-import re
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
 from typing import Any
-
-import msgspec
 
 from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
-from trimaran.client.codec import to_json
 from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App
+from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.signature import CallBody
+from trimaran.tasks.schedules import sync_schedules
 
 CONCURRENCY = 10
 GRACE_S = 25.0
@@ -41,71 +36,9 @@ the worker busy until the next fetch returns.
 """
 RELEASE_INTERVAL_S = 1.0
 """Interval for releasing prefetched tasks that are now waiting behind long-running ones."""
-PROGRESS_INTERVAL_S = 0.2
-"""Minimum interval between a task's progress reports, because every replica writes each one to disk."""
 ERROR_BACKOFF_S = 1.0
 """Delay before fetching again after an error."""
 log = logging.getLogger("trimaran")
-_read_body = msgspec.json.Decoder(CallBody).decode
-
-
-class RunningTask(Aliased):
-    """The current execution of a task, returned by `current_task()`.
-
-    Attributes:
-        id: The job's id.
-        attempt: The number of this attempt, starting at 1.
-        key: The job's lookup key; empty if it has none.
-        queue: The name of the job's queue.
-        sent_at: The time at which the job was enqueued.
-    """
-
-    def __init__(self, message: AsyncMessage[str]) -> None:
-        self._message, self._loop = message, asyncio.get_running_loop()
-        self.id, self.attempt, self.key = message.id, message.attempt, message.key
-        self.queue, self.sent_at = message.queue.name, message.sent_at
-        self._note: str | None = None
-        self._reporter: asyncio.Task[None] | None = None
-
-    @property
-    def is_cancelled(self) -> bool:
-        """Whether the job was cancelled or its lease was lost. If so, the task should stop."""
-        return self._message.is_lost
-
-    def progress(self, value: Any) -> None:
-        """Report progress, for `Job.progress` to return.
-
-        This does not block. If reports come in quick succession, only the latest is sent.
-
-        Args:
-            value: Any JSON-serializable value.
-        """
-        self._note = to_json(value)
-        self._loop.call_soon_threadsafe(self._start_reporter)
-
-    async def flush(self) -> None:
-        """Wait until the latest progress report has been sent."""
-        while self._reporter is not None and not self._reporter.done():
-            await asyncio.wait({self._reporter})
-
-    def _start_reporter(self) -> None:
-        if self._reporter is None or self._reporter.done():
-            self._reporter = asyncio.create_task(self._report())
-
-    async def _report(self) -> None:
-        while self._note is not None and self._message.is_held:
-            note, self._note = self._note, None
-            with suppress(TrimaranError):  # The next lease extension detects a lost lease.
-                await self._message.note(note)
-            await asyncio.sleep(PROGRESS_INTERVAL_S)
-
-
-_CURRENT: ContextVar[RunningTask] = ContextVar("trimaran_run")
-
-
-def current_task() -> RunningTask:
-    """Return the task execution that the calling code belongs to. Raises `LookupError` outside a task."""
-    return _CURRENT.get()
 
 
 class Worker(Aliased):
@@ -196,7 +129,7 @@ class Worker(Aliased):
             try:
                 for name in self._queues:
                     await self.app.create_queue(client.queue(name, str))
-                await self._schedule(client)
+                await sync_schedules(self.app, client)
                 break
             except Unavailable as error:
                 log.warning("waiting for the cluster: %s", error)
@@ -233,19 +166,6 @@ class Worker(Aliased):
                 while self._running and not force_stop.done():
                     await asyncio.wait({force_stop, *self._running}, return_when=asyncio.FIRST_COMPLETED)
         force_stop.cancel()
-
-    async def _schedule(self, client: AsyncClient) -> None:
-        """Create the schedules of periodic tasks. An unchanged schedule keeps its state."""
-        for schedule in self.app.schedules:
-            task = schedule.task
-            params = {
-                "queue": task.queue,
-                "message": {"body": task.signature.body({})},
-                "overlap": "skip",
-                **schedule.times,
-            }
-            name = re.sub(r"[^A-Za-z0-9_-]", "-", f"{task.queue}-{task.name}")[:80]
-            await client.request("PUT", f"/v1/schedules/{name}", params)
 
     def _dispatch(self, error: Exception | None) -> None:
         """Start prefetched tasks in the free slots, or schedule recovery from a fetch error."""
@@ -287,20 +207,7 @@ class Worker(Aliased):
     async def _process(self, message: AsyncMessage[str]) -> None:
         message.pending_acks = self._acks
         try:
-            async with message:
-                body = _read_body(message.body)
-                task = self.app.tasks.get(body.task)
-                if task is None:
-                    raise LookupError(f"task {body.task} is not registered on this worker")
-                call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
-                _CURRENT.set(run := RunningTask(message))
-                try:
-                    message.result = task.signature.result_body(
-                        await self.app.apply_middleware(call, lambda: self._call(call))
-                    )
-                except Exception:
-                    await run.flush()
-                    raise
+            await Execution(self.app, message, self).run()
         finally:
             self._busy -= 1
             self._prefetcher.unsettled.pop(message.receipt, None)
@@ -315,20 +222,13 @@ class Worker(Aliased):
             self._finished_s.popleft()
         await self._prefetcher.resume(self.concurrency + max(0, len(self._finished_s) - 1))
 
-    async def _call(self, call: Call) -> Any:
-        try:
-            if inspect.iscoroutinefunction(call.task.function):
-                return await call.task.signature.call(call.arguments)
-            work = self._threads.submit(copy_context().run, _call_blocking, call)
-            self._blocking.add(work)
-            work.add_done_callback(self._blocking.discard)
-            return await asyncio.wrap_future(work)
-        except SystemExit as error:  # Fail the task instead of exiting the worker.
-            raise RuntimeError(f"the task called sys.exit({error.code!r})") from error
+    async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
+        """Internal: see `Runner.run_async`."""
+        return await coroutine
 
-
-def _call_blocking(call: Call) -> Any:
-    try:
-        return call.task.signature.call(call.arguments)
-    except StopIteration as error:  # An asyncio future cannot carry this exception.
-        raise RuntimeError("the task raised StopIteration") from error
+    async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
+        """Internal: see `Runner.run_blocking`."""
+        work = self._threads.submit(function)
+        self._blocking.add(work)
+        work.add_done_callback(self._blocking.discard)
+        return await asyncio.wrap_future(work)

@@ -1,0 +1,149 @@
+"""One delivery of a task message: decode the call, run it through the middleware, and settle the message."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Literal, Protocol
+
+import msgspec
+
+from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.app import App
+from trimaran.tasks.hooks import Failure
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.running import CURRENT, RunningTask
+from trimaran.tasks.signature import CallBody
+
+Outcome = Literal["done", "retry", "failed", "postponed", "interrupted"]
+"""How an attempt ended. `failed` is final. `interrupted` means a lost lease, a cancelled job, or a shutdown."""
+_read_body = msgspec.json.Decoder(CallBody).decode
+
+
+class Runner(Protocol):
+    """The worker's way to run a task's function. Both methods are called inside the middleware.
+
+    An `Exception` that they raise, such as a timeout, is an ordinary failure of the attempt.
+    """
+
+    async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
+        """Await the task's coroutine, and return its result."""
+
+    async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
+        """Call `function` outside the event loop, and return its result. It carries its own context variables."""
+
+
+class UnknownTask(LookupError):
+    """The message names a task that the worker's application does not have."""
+
+
+class Execution:
+    """Runs the call in one message.
+
+    Attributes:
+        name: The name of the task; empty if the message is not a task call.
+        call: The decoded call; None until `run` has decoded it, or if that failed.
+        outcome: How the attempt ended, once `run` has returned.
+        error: The exception that ended the attempt, if any.
+    """
+
+    def __init__(self, app: App, message: AsyncMessage[str], runner: Runner) -> None:
+        self._app, self.message, self._runner = app, message, runner
+        self.name = ""
+        self.call: Call | None = None
+        self.outcome: Outcome = "interrupted"
+        self.error: Exception | None = None
+
+    @property
+    def failure(self) -> Failure | None:
+        """The argument for the `on_failure` hooks if the job was dead-lettered, and otherwise None."""
+        if self.outcome != "failed" or self.error is None:
+            return None
+        message, arguments = self.message, self.call.arguments if self.call else {}
+        return Failure(self.name, message.id, message.queue.name, message.attempt, arguments, self.error)
+
+    async def run(self) -> None:
+        """Run the task and settle the message. Call it in an asyncio task of its own, which a lost lease cancels.
+
+        Raises only `CancelledError`, after releasing the message, if the worker cancels that asyncio task.
+        """
+        async with self.message:
+            try:
+                await self._attempt()
+            except Exception as error:
+                self.error, self.outcome = error, await self._outcome_of(error)
+                raise
+            self.outcome = "done"
+        if self.message.is_lost:
+            self.outcome = "interrupted"
+
+    async def _attempt(self) -> None:
+        message = self.message
+        body = _read_body(message.body)
+        self.name = body.task
+        task = self._app.tasks.get(body.task)
+        if task is None:
+            raise UnknownTask(f"task {body.task} is not registered on this worker")
+        self.call = call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
+        CURRENT.set(running := RunningTask(message))
+        try:
+            result = await self._app.apply_middleware(call, partial(self._call_function, call))
+            message.result = task.signature.result_body(result)
+        except BaseException as error:
+            if _is_interruption(error):
+                raise
+            await running.flush()
+            if isinstance(error, Exception):
+                raise
+            raise _as_exception(error) from error
+
+    async def _call_function(self, call: Call) -> Any:
+        signature = call.task.signature
+        if inspect.iscoroutinefunction(call.task.function):
+            result = signature.call(call.arguments)
+        else:
+            result = await self._runner.run_blocking(call, partial(copy_context().run, _call_blocking, call))
+            if not inspect.iscoroutine(result):  # A regular decorator around an `async` function returns a coroutine.
+                return result
+        try:
+            return await self._runner.run_async(call, result)
+        except (SystemExit, KeyboardInterrupt) as error:
+            raise _as_exception(error) from error
+
+    async def _outcome_of(self, error: Exception) -> Outcome:
+        if isinstance(error, RetryLater):
+            return "postponed"
+        if isinstance(error, DeadLetter):
+            return "failed"
+        queue = self.message.queue
+        try:
+            attempts_max = (await queue.client.nodes.request("GET", queue.path)).document["settings"]["attempts_max"]
+        except TrimaranError:
+            return "retry"
+        return "failed" if attempts_max and self.message.attempt >= attempts_max else "retry"
+
+
+def _call_blocking(call: Call) -> Any:
+    try:
+        return call.task.signature.call(call.arguments)
+    except BaseException as error:
+        if isinstance(error, Exception) and not isinstance(error, StopIteration):  # A future cannot carry the others.
+            raise
+        raise _as_exception(error) from error
+
+
+def _is_interruption(error: BaseException) -> bool:
+    """Whether `error` comes from a cancellation of the whole execution, rather than from the task's own code."""
+    current = asyncio.current_task()
+    return current is None or (isinstance(error, asyncio.CancelledError) and current.cancelling() > 0)
+
+
+def _as_exception(error: BaseException) -> RuntimeError:
+    """Return an ordinary failure for an exception that would otherwise stop the worker or go uncounted."""
+    if isinstance(error, SystemExit):
+        return RuntimeError(f"the task called sys.exit({error.code!r})")
+    return RuntimeError(f"the task raised {type(error).__name__}")

@@ -1,0 +1,75 @@
+"""`current_task()`: a running task's view of its own job."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any
+
+from trimaran.client.aliases import Aliased
+from trimaran.client.codec import to_json
+from trimaran.client.errors import TrimaranError
+from trimaran.client.messages import AsyncMessage
+
+PROGRESS_INTERVAL_S = 0.2
+"""Minimum interval between a task's progress reports, because every replica writes each one to disk."""
+
+
+class RunningTask(Aliased):
+    """The current execution of a task, returned by `current_task()`.
+
+    Attributes:
+        id: The job's id.
+        attempt: The number of this attempt, starting at 1.
+        key: The job's lookup key; empty if it has none.
+        queue: The name of the job's queue.
+        sent_at: The time at which the job was enqueued.
+    """
+
+    def __init__(self, message: AsyncMessage[str]) -> None:
+        self._message, self._loop = message, asyncio.get_running_loop()
+        self.id, self.attempt, self.key = message.id, message.attempt, message.key
+        self.queue, self.sent_at = message.queue.name, message.sent_at
+        self._note: str | None = None
+        self._reporter: asyncio.Task[None] | None = None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the job was cancelled or its lease was lost. If so, the task should stop."""
+        return self._message.is_lost
+
+    def progress(self, value: Any) -> None:
+        """Report progress, for `Job.progress` to return.
+
+        This does not block. If reports come in quick succession, only the latest is sent.
+
+        Args:
+            value: Any JSON-serializable value.
+        """
+        self._note = to_json(value)
+        self._loop.call_soon_threadsafe(self._start_reporter)
+
+    async def flush(self) -> None:
+        """Wait until the latest progress report has been sent."""
+        while self._reporter is not None and not self._reporter.done():
+            await asyncio.wait({self._reporter})
+
+    def _start_reporter(self) -> None:
+        if self._reporter is None or self._reporter.done():
+            self._reporter = asyncio.create_task(self._report())
+
+    async def _report(self) -> None:
+        while self._note is not None and self._message.is_held:
+            note, self._note = self._note, None
+            with suppress(TrimaranError):  # The next lease extension detects a lost lease.
+                await self._message.note(note)
+            await asyncio.sleep(PROGRESS_INTERVAL_S)
+
+
+CURRENT: ContextVar[RunningTask] = ContextVar("trimaran_run")
+
+
+def current_task() -> RunningTask:
+    """Return the task execution that the calling code belongs to. Raises `LookupError` outside a task."""
+    return CURRENT.get()
