@@ -77,6 +77,7 @@ nav:
       - reference/configuration.md
       - reference/cli.md
       - reference/http-api.md
+      - reference/stream.md
       - reference/python-api.md
       - reference/queue-settings.md
       - reference/errors.md
