@@ -40,6 +40,7 @@ class Prefetcher:
         self.unsettled: dict[str, AsyncMessage[str]] = {}
         self._notify, self._lease = notify, lease
         self._queues: list[AsyncQueue[str]] = []
+        self._leases: dict[AsyncQueue[str], Duration] = {}
         self._long_polls: dict[AsyncQueue[str], asyncio.Task[None]] = {}
         self._changed, self._polling = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -60,8 +61,12 @@ class Prefetcher:
         """The queues that messages are fetched from."""
         return list(self._queues)
 
-    async def add_queue(self, queue: AsyncQueue[str]) -> None:
-        """Start fetching from a queue. It is polled first, because the others may already have had a turn."""
+    async def add_queue(self, queue: AsyncQueue[str], lease: Duration | None = None) -> None:
+        """Start fetching from a queue. It is polled first, because the others may already have had a turn.
+
+        `lease` replaces the prefetcher's lease duration for this queue.
+        """
+        self._leases[queue] = lease or self._lease
         self._queues.insert(0, queue)
         self._changed.set()
         if self._task is None:
@@ -73,6 +78,7 @@ class Prefetcher:
             self._queues.remove(queue)
             if wait := self._long_polls.pop(queue, None):
                 await _cancel(wait)  # Cancelling a receive releases any messages that it leased.
+            self._leases.pop(queue, None)
             unseen = [message for message in list(self.fetched.values()) if message.queue is queue]
             await self._release(queue, unseen)
 
@@ -93,12 +99,15 @@ class Prefetcher:
 
     async def release_surplus(self) -> None:
         """Release the newest buffered messages that exceed the prefetch limit."""
-        if self.capacity < 0 and (surplus := list(self.fetched.values())[self.capacity :]):
-            await self._release(surplus[0].queue, surplus)
+        if (capacity := self.capacity) < 0:
+            # The consumer may take messages on another thread. The side that pops a message owns it.
+            popped = [self.fetched.pop(receipt, None) for receipt in list(self.fetched)[capacity:]]
+            if surplus := [message for message in popped if message is not None]:
+                await self._release(surplus[0].queue, surplus)
 
-    async def get(self, queue: AsyncQueue[str]) -> AsyncMessage[str] | None:
+    async def get(self, queue: AsyncQueue[str], lease: Duration | None = None) -> AsyncMessage[str] | None:
         """Receive one message without waiting, or return None if the queue is empty."""
-        for message in await queue.receive_batch(wait=0, lease=self._lease):
+        for message in await queue.receive_batch(wait=0, lease=lease or self._lease):
             self.unsettled[message.receipt] = message
             return message
         return None
@@ -135,7 +144,9 @@ class Prefetcher:
                 if not self._wants_more:
                     return False
                 if queue not in self._long_polls and (
-                    messages := await queue.receive_batch(self.capacity, wait=0, lease=self._lease)
+                    messages := await queue.receive_batch(
+                        self.capacity, wait=0, lease=self._leases.get(queue, self._lease)
+                    )
                 ):
                     self._queues.append(self._queues.pop(self._queues.index(queue)))
                     self._add_fetched(messages)
@@ -144,7 +155,7 @@ class Prefetcher:
 
     async def _long_poll(self, queue: AsyncQueue[str]) -> None:
         try:
-            messages = await queue.receive_batch(wait=WAIT_S, lease=self._lease)
+            messages = await queue.receive_batch(wait=WAIT_S, lease=self._leases.get(queue, self._lease))
             if self.capacity > 0:
                 self._add_fetched(messages)
             else:  # Other queues filled the buffer in the meantime.
