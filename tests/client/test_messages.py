@@ -52,6 +52,31 @@ async def test_nack_records_the_exception_as_its_reason(queue: AsyncQueue[str]) 
     assert nacked[0]["reason"] == "ValueError('what a mess')"
 
 
+async def test_message_block_counts_a_stray_cancellation_as_an_attempt(queue: AsyncQueue[str]) -> None:
+    await queue.send("x")
+    (message,) = await queue.receive_batch()
+    async with message:
+        child = asyncio.create_task(asyncio.Event().wait())
+        child.cancel()
+        await child
+    assert [(item["state"], item["attempts"]) for item in await queue.peek()] == [("ready", 1)]
+
+
+class Abort(BaseException):
+    def __repr__(self):
+        raise ValueError("no repr")
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(Abort, 1), (KeyboardInterrupt, 0), (SystemExit, 0)])
+async def test_message_block_counts_a_base_exception_unless_it_stops_the_consumer(queue, error, attempts) -> None:
+    await queue.send("x")
+    (message,) = await queue.receive_batch()
+    with pytest.raises(error):
+        async with message:
+            raise error
+    assert [(item["state"], item["attempts"]) for item in await queue.peek()] == [("ready", attempts)]
+
+
 async def test_retry_later_counts_no_attempt_and_dead_letter_skips_retries(client: AsyncClient) -> None:
     dead = await client.queue("dead", str).create()
     queue = await client.queue("q", str).create(attempts_max=2, dead_letter_queue="dead")

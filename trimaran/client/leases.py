@@ -66,6 +66,8 @@ class Leases:
         self._renewer: asyncio.Task[None] | None = None
         self._extensions: dict[asyncio.Task[None], list[str]] = {}
         """Extension requests in flight, with their receipts."""
+        self.is_shared = False
+        """Whether another process extends these leases while this one is blocked, as a worker's supervisor does."""
 
     def track(self, message: LeasedMessage) -> None:
         """Start extending a message's lease."""
@@ -92,7 +94,16 @@ class Leases:
                 task = asyncio.create_task(self._extend(messages))
                 self._extensions[task] = [message.receipt for message in messages]
                 task.add_done_callback(self._extensions.pop)
+            slept_s = now_s()
             await asyncio.sleep(TICK_S)
+            if self.is_shared and now_s() - slept_s > 2 * TICK_S:
+                for message in list(self._held.values()):
+                    self.recheck(message)
+
+    def recheck(self, message: LeasedMessage) -> None:
+        """Track a message whose lease another process may have extended. The next extension shows if it is held."""
+        message.lease_deadline_s = max(message.lease_deadline_s, now_s() + message.lease_ms / 1000 / 2)
+        self.track(message)
 
     def _due(self) -> list[list[LeasedMessage]]:
         """Return the messages that are due for extension, grouped by request. Marks expired leases as lost."""
@@ -130,6 +141,6 @@ class Leases:
             return
         for message, result in zip(messages, results, strict=True):
             if result["status"] == "extended":
-                message.lease_deadline_s = sent_s + lease_ms / 1000
+                message.lease_deadline_s = max(message.lease_deadline_s, sent_s + lease_ms / 1000)
             elif message.is_held:  # Otherwise it was settled in the meantime.
                 message.mark_lost("the message was cancelled or its lease expired")

@@ -74,12 +74,18 @@ class AsyncMessage(BaseMessage[T]):
     nacked, and the exception is logged and suppressed so that the consumer continues with the next message. Raise
     `RetryLater` or `DeadLetter` to postpone or dead-letter the message instead.
 
+    A `CancelledError` that does not come from cancelling the consumer is such a failure too. Any other `BaseException`
+    counts as an attempt and propagates. Cancellation, `KeyboardInterrupt` and `SystemExit` stop the consumer, and
+    release the message without counting an attempt.
+
     If the lease is lost, because the message was cancelled or no node was reachable in time, `is_lost` becomes true and
     the block is cancelled.
     """
 
     result: str | None = None
     """The note to store with the ack when the `async with` block succeeds."""
+    logs_failure = True
+    """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
 
     def __init__(self, queue: BaseQueue[T], raw: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
         """Wrap a message from a receive response, and start extending its lease.
@@ -218,25 +224,28 @@ class AsyncMessage(BaseMessage[T]):
         if self.is_lost:
             log.warning("lost the lease of %r from %s during processing: %s", self, self.queue.name, self._lost_reason)
             return await _uncancel(worker, error)
+        if isinstance(error, asyncio.CancelledError) and worker is not None and not worker.cancelling():
+            cause, error = error, RuntimeError("the block raised CancelledError, but the consumer was not cancelled")
+            error.__cause__ = cause
         try:
             if error is None and (self.is_held or sends):
                 try:
                     await self._commit(sends or [])
                 except APIError as rejection:
-                    error = rejection
+                    error, self.logs_failure = rejection, True
             if error is not None:
-                await self._settle_failure(error)
+                await self._settle_failure(error, is_stopping=_stops_consumer(error, worker))
         except (LeaseLost, Unavailable, APIError) as failure:
             log.warning("could not settle %r from %s; it may be redelivered: %s", self, self.queue.name, failure)
         finally:
             self._untrack()
         return error is None or isinstance(error, Exception)
 
-    async def _settle_failure(self, error: BaseException) -> None:
+    async def _settle_failure(self, error: BaseException, *, is_stopping: bool) -> None:
         """Log the block's exception, and settle the message accordingly unless the block already did."""
-        if isinstance(error, DeadLetter):
+        if isinstance(error, DeadLetter) and self.logs_failure:
             log.warning("dead-lettering %r from %s: %s", self, self.queue.name, error)
-        elif isinstance(error, Exception) and not isinstance(error, RetryLater):
+        elif isinstance(error, Exception) and not isinstance(error, RetryLater) and self.logs_failure:
             log.error("processing %r from %s failed", self, self.queue.name, exc_info=error)
         if not self.is_held:
             return
@@ -245,10 +254,10 @@ class AsyncMessage(BaseMessage[T]):
                 await self.release(str(error), delay=error.delay)
             case DeadLetter():
                 await self.dead_letter(str(error))
-            case Exception():
-                await self.nack(repr(error))
-            case _:
+            case _ if is_stopping:
                 await self.release("the consumer was stopped")
+            case _:
+                await self.nack(describe_error(error))
 
     def _enter(self) -> None:
         self._worker = asyncio.current_task()
@@ -294,6 +303,21 @@ class AsyncMessage(BaseMessage[T]):
 
     def _untrack(self) -> None:
         self.queue.client.leases.untrack(self)
+
+
+def describe_error(error: BaseException) -> str:
+    """Return the `repr` of an exception, or the name of its class if its `__repr__` raises."""
+    try:
+        return repr(error)
+    except Exception:
+        return type(error).__name__
+
+
+def _stops_consumer(error: BaseException, worker: asyncio.Task[Any] | None) -> bool:
+    """Whether `error` is a request to stop the consumer, which says nothing about the message."""
+    if isinstance(error, asyncio.CancelledError):
+        return worker is not None  # The block of a blocking consumer has no task that could have been cancelled.
+    return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
 
 
 async def _uncancel(worker: asyncio.Task[Any] | None, error: BaseException | None) -> bool:
