@@ -22,11 +22,19 @@ def trimaran_app() -> App | None:
 
 
 @pytest.fixture
-def trimaran_client(trimaran_app: App | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
+def trimaran_worker() -> bool:
+    """Override this fixture to return False, and tasks run only during `trimaran_client.run_until_idle()`."""
+    return True
+
+
+@pytest.fixture
+def trimaran_client(
+    trimaran_app: App | None, trimaran_worker: bool, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[TestClient]:
     """Provide a client for an empty in-process cluster. Sets `TRIMARAN_URL`, so that new clients use it too."""
     from trimaran.testing import InMemoryCluster
 
     monkeypatch.delenv("TRIMARAN_KEY", raising=False)
-    with InMemoryCluster(trimaran_app) as client:
+    with InMemoryCluster(trimaran_app, worker=trimaran_worker) as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         yield client

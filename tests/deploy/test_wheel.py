@@ -32,7 +32,7 @@ def server(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_client_install_has_few_dependencies_and_no_upper_bounds(client: Path) -> None:
     (package,) = distributions(name="trimaran", path=[str(packages(client))])
     requirements = [Requirement(text) for text in package.requires or () if "extra ==" not in text]
-    assert [requirement.name for requirement in requirements] == ["aiohttp", "cyclopts", "msgspec"]
+    assert [requirement.name for requirement in requirements] == ["aiohttp", "cronsim", "cyclopts", "msgspec", "tzdata"]
     assert {specifier.operator for requirement in requirements for specifier in requirement.specifier} == {">="}
 
 
@@ -78,4 +78,4 @@ def test_pytest_plugin_provides_the_fixtures_and_passes_their_docs_page(server: 
         link(library, server)
     (tmp_path / "test_page.py").write_text(programs("use/testing.md"))
     argv = [server / "bin/python", "-m", "pytest"]
-    assert " 3 passed" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=120).stdout
+    assert " 4 passed" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=120).stdout

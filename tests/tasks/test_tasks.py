@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from tests.processes.nodes import eventually, free_ports
 from trimaran import AccessDenied, DeadLetter, Full, RetryLater
 from trimaran.client import leases
-from trimaran.tasks import App, Call, TaskFailed, Worker, current_task
+from trimaran.tasks import App, Call, TaskFailed, Worker, current_task, execution
 from trimaran.testing import AsyncTestClient, InMemoryCluster
 
 MINUTES = 10 * 60
@@ -161,7 +161,8 @@ async def test_misbehaving_task_fails_without_stopping_the_worker(
     assert len(runs) == (1 if "cannot be stored" in reason else 2), "what is done is not done again"
 
 
-async def test_invalid_call_is_dead_lettered_without_stopping_the_worker() -> None:
+async def test_invalid_call_is_dead_lettered_without_stopping_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(execution, "DEPLOYMENT_S", -MINUTES)
     app = app_with_one_retry()
 
     @app.task
@@ -344,7 +345,7 @@ async def test_lease_expiry_reruns_the_task_and_keeps_the_last_result() -> None:
     async with InMemoryCluster(app) as client:
         job = await sleep.aenqueue()
         await until(lambda: len(attempts) == 1)
-        await client.advance_time(31)  # As if the worker had failed to extend the lease.
+        await client.node.shard.advance_time(31, renewed=())  # As if the worker had failed to extend the lease.
         assert await job.result(timeout=10) == 2
         call_next.set()
         assert await job.result(timeout=10) == 2

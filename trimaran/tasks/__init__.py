@@ -19,6 +19,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
+from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.running import RunningTask, current_task
 from trimaran.tasks.task import Task
 from trimaran.tasks.worker import Worker
@@ -32,6 +33,7 @@ __all__ = [
     "Job",
     "Middleware",
     "RetryLater",
+    "RetryPolicy",
     "RunningTask",
     "Task",
     "TaskFailed",

@@ -18,7 +18,9 @@ from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.middleware import Call, Middleware
+from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
 from trimaran.tasks.task import Task, TaskOptions
+from trimaran.tasks.timing import schedule_times
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -66,6 +68,8 @@ class App(Aliased):
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
         self.schedules: list[TaskSchedule] = []
+        self.attempt_limits: dict[str, AttemptLimits] = {}
+        """Internal: the limits of each queue, as last seen."""
         self.start_hooks: list[WorkerHook] = []
         self.stop_hooks: list[WorkerHook] = []
         self.failure_hooks: list[FailureHook] = []
@@ -116,6 +120,9 @@ class App(Aliased):
         time_zone: str = "UTC",
         every: Duration | None = None,
         timeout: Duration | None = None,
+        attempts: int | None = None,
+        backoff: Backoff | None = None,
+        retry_on: RetryOn | None = None,
     ) -> _Decorator: ...
     def task(
         self,
@@ -128,6 +135,9 @@ class App(Aliased):
         time_zone: str = "UTC",
         every: Duration | None = None,
         timeout: Duration | None = None,
+        attempts: int | None = None,
+        backoff: Backoff | None = None,
+        retry_on: RetryOn | None = None,
     ) -> Any:
         """Register a function as a task: `@app.task`, or `@app.task(queue="videos")`.
 
@@ -140,27 +150,52 @@ class App(Aliased):
             time_zone: The time zone of `cron`.
             every: An interval, as an alternative to `cron`.
             timeout: The longest time that an attempt may take. The worker then stops it, and it counts as failed.
+            attempts: The number of attempts, including the first. Defaults to the queue's `attempts_max`.
+            backoff: The delay before the first retry, which doubles for each further one, up to ten minutes. It can
+                also be a function from the number of the failed attempt to a delay. Defaults to the queue's backoff.
+            retry_on: The exception classes to retry, or a function that returns whether to retry an exception. Any
+                other exception dead-letters the job at once. By default, all are retried.
 
         Raises:
-            ValueError: A task with this name is already registered, or `timeout` is not positive.
+            ValueError: Another task has this name, or an option is invalid.
             TypeError: A periodic task has required arguments.
         """
-        if timeout is not None and milliseconds(timeout) <= 0:
-            raise ValueError(f"timeout must be positive, not {timeout!r}: omit it for no limit")
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             task: Task[Any, Any, Any] = Task(self, function, name or function.__name__, queue or self.queue)
-            task.timeout_s = None if timeout is None else milliseconds(timeout) / 1000
-            if task.name in self.tasks:
-                raise ValueError(f"a task named {task.name} is already registered: pass name= to one of them")
-            self.tasks[task.name] = task
-            if cron or every is not None:
-                times = {"cron": cron, "time_zone": time_zone} if cron else {"every_ms": milliseconds(every or 0)}
-                task.signature.bind((), {})  # Periodic tasks are called without arguments.
-                self.schedules.append(TaskSchedule(task, times))
+            try:
+                if timeout is not None and milliseconds(timeout) <= 0:
+                    raise ValueError(f"timeout must be positive, not {timeout!r}: omit it for no limit")
+                task.timeout_s = None if timeout is None else milliseconds(timeout) / 1000
+                task.retry = RetryPolicy(attempts, backoff, retry_on)
+                self._register(task, schedule_times(cron, time_zone, every) if cron or every is not None else None)
+            except ValueError as error:
+                raise ValueError(f"cannot define task {task.name}: {error}") from None
             return task
 
         return decorate if function is None else decorate(function)
+
+    def _register(self, task: Task[Any, Any, Any], times: dict[str, Any] | None) -> None:
+        known = self.tasks.get(task.name)
+        if known is not None and not _is_redefinition(known.function, task.function):
+            raise ValueError(f"a task named {task.name} is already registered: pass name= to one of them")
+        attempts_max = self.queues.get(task.queue, {}).get("attempts_max", 0)
+        if 0 < attempts_max < (task.retry.attempts or 0):
+            raise ValueError(
+                f"attempts={task.retry.attempts} exceeds attempts_max={attempts_max}, which App(queues=) sets for "
+                f"queue {task.queue}: raise that, or give the task a queue of its own"
+            )
+        if times is not None:
+            task.signature.bind((), {})  # Periodic tasks are called without arguments.
+        self.tasks[task.name] = task
+        self.schedules[:] = [each for each in self.schedules if each.task is not known]
+        if times is not None:
+            self.schedules.append(TaskSchedule(task, times))
+
+    @property
+    def queue_names(self) -> list[str]:
+        """The names of the queues of the application and its tasks, sorted."""
+        return sorted({self.queue, *self.queues, *(task.queue for task in self.tasks.values())})
 
     def on_start(self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls before it runs its first task."""
@@ -204,18 +239,26 @@ class App(Aliased):
         return queue.name, await self.apply_middleware(call, send)
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
-        """Create a task queue. If it exists, apply only the settings given for it in `queues`."""
+        """Create a task queue, or apply the settings given in `queues` to it. Make it allow its tasks' `attempts`."""
         given = self.queues.get(queue.name, {})
         params = encode_settings({**DEFAULT_QUEUE_SETTINGS, **given})
         try:
             await queue.client.nodes.request("PUT", queue.path, params, only_new=True)
-        except AccessDenied:  # This access key cannot create queues, so check that the queue exists.
-            await queue.info()
+        except AccessDenied:  # This access key cannot create queues. The request below checks that the queue exists.
+            pass
         except Conflict as rejection:
             if rejection.error_type != "queue-exists":
                 raise
             if given:
                 await queue.create(**given)
+        needed = [task.retry.attempts or 0 for task in self.tasks.values() if task.queue == queue.name]
+        self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0))
+
+
+def _is_redefinition(old: Callable[..., Any], new: Callable[..., Any]) -> bool:
+    """Whether `new` rebinds the global name of `old`, as when a notebook cell or a module is run again."""
+    places = [(getattr(each, "__module__", None), getattr(each, "__qualname__", "<unknown>")) for each in (old, new)]
+    return places[0] == places[1] and "<" not in places[0][1] and not hasattr(new, "__self__")
 
 
 async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:

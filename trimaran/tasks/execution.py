@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import copy_context
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Literal, Protocol
 
@@ -16,11 +19,16 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
+from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
 from trimaran.tasks.signature import CallBody
 
 Outcome = Literal["done", "retry", "failed", "postponed", "interrupted"]
 """How an attempt ended. `failed` is final. `interrupted` means a lost lease, a cancelled job, or a shutdown."""
+DEPLOYMENT_S = 3600.0
+"""A younger job whose task is unknown is postponed without using an attempt, as a deployment may be in progress."""
+POSTPONE_MAX_S = 30.0
+log = logging.getLogger("trimaran")
 _read_body = msgspec.json.Decoder(CallBody).decode
 
 
@@ -57,6 +65,7 @@ class Execution:
         self.call: Call | None = None
         self.outcome: Outcome = "interrupted"
         self.error: Exception | None = None
+        self._running: RunningTask | None = None
 
     @property
     def failure(self) -> Failure | None:
@@ -75,7 +84,8 @@ class Execution:
             try:
                 await self._attempt()
             except Exception as error:
-                self.error, self.outcome = error, await self._outcome_of(error)
+                self.error = error
+                await self._settle_failure(error)
                 raise
             self.outcome = "done"
         if self.message.is_lost:
@@ -87,9 +97,11 @@ class Execution:
         self.name = body.task
         task = self._app.tasks.get(body.task)
         if task is None:
-            raise UnknownTask(f"task {body.task} is not registered on this worker")
+            raise self._unknown(f"task {body.task} is not registered on this worker")
         self.call = call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
-        CURRENT.set(running := RunningTask(message))
+        limits = self._app.attempt_limits.get(message.queue.name, AttemptLimits())
+        self._running = running = RunningTask(message, task.retry, limits)
+        CURRENT.set(running)
         try:
             result = await self._app.apply_middleware(call, partial(self._call_function, call))
             message.result = task.signature.result_body(result)
@@ -114,17 +126,38 @@ class Execution:
         except (SystemExit, KeyboardInterrupt) as error:
             raise _as_exception(error) from error
 
-    async def _outcome_of(self, error: Exception) -> Outcome:
-        if isinstance(error, RetryLater):
-            return "postponed"
-        if isinstance(error, DeadLetter):
-            return "failed"
-        queue = self.message.queue
+    def _unknown(self, reason: str) -> Exception:
+        """Return the exception for a call that only a newer release of the application may be able to run."""
+        age_s = (datetime.now(UTC) - self.message.sent_at).total_seconds()
+        if age_s >= DEPLOYMENT_S:
+            return UnknownTask(reason)
+        log.warning("postponing %r from %s for another worker: %s", self.message, self.message.queue.name, reason)
+        return RetryLater(min(max(1.0, age_s / 4), POSTPONE_MAX_S), reason)
+
+    async def _settle_failure(self, error: Exception) -> None:
+        """Retry or dead-letter the job, as the task's policy says."""
+        message, policy = self.message, self._running.retry if self._running else RetryPolicy()
+        if isinstance(error, RetryLater):  # The message's block releases it.
+            self.outcome = "postponed"
+            return
+        if not message.is_held:  # The lease was lost, or middleware has settled the message.
+            return
+        reason, known = str(error) if isinstance(error, DeadLetter) else repr(error), self._app.attempt_limits
+        if not isinstance(error, DeadLetter):
+            with suppress(TrimaranError):
+                known[message.queue.name] = await read_limits(message.queue)
+        limits = known.get(message.queue.name, AttemptLimits())
+        if 0 < limits.highest <= message.attempt < (policy.attempts or 0):
+            reason += f" (the queue's attempts_max={limits.highest} is below the task's attempts={policy.attempts})"
         try:
-            attempts_max = (await queue.client.nodes.request("GET", queue.path)).document["settings"]["attempts_max"]
-        except TrimaranError:
-            return "retry"
-        return "failed" if attempts_max and self.message.attempt >= attempts_max else "retry"
+            if policy.is_final(error, message.attempt, limits):
+                await message.dead_letter(reason)
+                self.outcome = "failed"
+            else:
+                await message.nack(reason, delay=policy.delay_s(message.attempt))
+                self.outcome = "retry"
+        except TrimaranError as failure:
+            log.warning("could not settle %r from %s; it may be redelivered: %s", message, message.queue.name, failure)
 
 
 def _call_blocking(call: Call) -> Any:

@@ -9,8 +9,9 @@ from typing import Any
 
 from trimaran.client.aliases import Aliased
 from trimaran.client.codec import to_json
-from trimaran.client.errors import TrimaranError
+from trimaran.client.errors import RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.retries import AttemptLimits, RetryPolicy
 
 PROGRESS_INTERVAL_S = 0.2
 """Minimum interval between a task's progress reports, because every replica writes each one to disk."""
@@ -25,9 +26,11 @@ class RunningTask(Aliased):
         key: The job's lookup key; empty if it has none.
         queue: The name of the job's queue.
         sent_at: The time at which the job was enqueued.
+        retry: The retry policy. A task that runs other functions, each with its own policy, can replace it.
     """
 
-    def __init__(self, message: AsyncMessage[str]) -> None:
+    def __init__(self, message: AsyncMessage[str], retry: RetryPolicy, limits: AttemptLimits) -> None:
+        self.retry, self._limits = retry, limits
         self._message, self._loop = message, asyncio.get_running_loop()
         self.id, self.attempt, self.key = message.id, message.attempt, message.key
         self.queue, self.sent_at = message.queue.name, message.sent_at
@@ -38,6 +41,10 @@ class RunningTask(Aliased):
     def is_cancelled(self) -> bool:
         """Whether the job was cancelled or its lease was lost. If so, the task should stop."""
         return self._message.is_lost
+
+    def will_retry(self, error: Exception) -> bool:
+        """Whether the job runs again if this attempt raises `error`."""
+        return isinstance(error, RetryLater) or not self.retry.is_final(error, self.attempt, self._limits)
 
     def progress(self, value: Any) -> None:
         """Report progress, for `Job.progress` to return.

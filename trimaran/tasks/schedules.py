@@ -1,22 +1,98 @@
-"""Synchronizes the cluster's schedules with an application's periodic tasks."""
+"""Synchronizes the cluster's schedules with an application's periodic tasks.
+
+Schedules are never deleted here. A worker cannot tell a removed task from one that a newer release, or another
+application, has just added.
+"""
 
 from __future__ import annotations
 
+import logging
 import re
+from collections.abc import AsyncIterator
+from hashlib import sha256
+from typing import Any
+
+import msgspec
 
 from trimaran.client.client import AsyncClient
-from trimaran.tasks.app import App
+from trimaran.client.errors import AccessDenied, NotFound
+from trimaran.tasks.app import App, TaskSchedule
+from trimaran.tasks.signature import CallBody
+
+NAME_CHARACTERS_MAX = 80
+log = logging.getLogger("trimaran")
 
 
 async def sync_schedules(app: App, client: AsyncClient) -> None:
-    """Create the schedules of periodic tasks. An unchanged schedule keeps its state."""
-    for schedule in app.schedules:
-        task = schedule.task
-        params = {
-            "queue": task.queue,
-            "message": {"body": task.signature.body({})},
-            "overlap": "skip",
-            **schedule.times,
-        }
-        name = re.sub(r"[^A-Za-z0-9_-]", "-", f"{task.queue}-{task.name}")[:80]
-        await client.request("PUT", f"/v1/schedules/{name}", params)
+    """Create or update the schedules of periodic tasks, and log those whose tasks are no longer periodic."""
+    schedules = _by_name(app)
+    try:
+        for name, schedule in schedules.items():
+            await _put(client, name, schedule)
+        async for stored in _list(client):
+            if stored["schedule"] not in schedules and (task := _periodic_task(app, stored)):
+                log.warning(
+                    "schedule %s enqueues task %s, which is not periodic in this application. If the task was removed, "
+                    "run: trimaran schedules delete %s",
+                    stored["schedule"],
+                    task,
+                    stored["schedule"],
+                )
+    except AccessDenied:
+        if schedules:
+            log.warning(
+                "this access key cannot create or update the schedules %s: after you add or change a periodic task, "
+                "start one worker with a key that has the manager role",
+                ", ".join(schedules),
+            )
+
+
+def _by_name(app: App) -> dict[str, TaskSchedule]:
+    """Name the schedules. Of several tasks whose names would be equal, the last keeps the name and the others get a
+    suffix.
+    """
+    named: dict[str, TaskSchedule] = {}
+    for schedule in reversed(app.schedules):
+        name, unique_name = _names(schedule.task.queue, schedule.task.name)
+        named[unique_name if name in named else name] = schedule
+    return named
+
+
+def _names(queue: str, task: str) -> tuple[str, str]:
+    name = re.sub(r"[^A-Za-z0-9_-]", "-", f"{queue}-{task}")[:NAME_CHARACTERS_MAX]
+    suffix = "-" + sha256(f"{queue} {task}".encode()).hexdigest()[:8]
+    return name, name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix
+
+
+async def _put(client: AsyncClient, name: str, schedule: TaskSchedule) -> None:
+    """Write the schedule if the code differs from it, keeping the settings that only an operator can make."""
+    task = schedule.task
+    wanted = {"queue": task.queue, "overlap": "skip", **schedule.times}
+    body = task.signature.body({})
+    try:
+        stored = await client.schedule(name).info()
+    except NotFound:
+        stored = {}
+    if stored.get("message", {}).get("body") == body and wanted.items() <= stored.items():
+        return
+    kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
+    await client.request("PUT", f"/v1/schedules/{name}", wanted | kept | {"message": {"body": body}})
+
+
+async def _list(client: AsyncClient) -> AsyncIterator[dict[str, Any]]:
+    query = ""
+    while page := (await client.request("GET", f"/v1/schedules?limit=1000{query}"))["schedules"]:
+        for stored in page:
+            yield stored
+        query = f"&after={page[-1]['schedule']}"
+
+
+def _periodic_task(app: App, stored: dict[str, Any]) -> str:
+    """Return the task's name if a worker created this schedule for one of the application's queues."""
+    if stored.get("queue") not in app.queue_names:
+        return ""
+    try:
+        task = msgspec.json.decode(stored["message"].get("body", ""), type=CallBody).task
+    except msgspec.DecodeError:
+        return ""
+    return task if stored["schedule"] in _names(stored["queue"], task) else ""

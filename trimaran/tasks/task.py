@@ -11,6 +11,7 @@ from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.options import Options
 from trimaran.tasks.jobs import AsyncJob, Clients, Job, JobRef
+from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.signature import Signature
 
 P = ParamSpec("P")
@@ -48,13 +49,15 @@ class Task(Aliased, Generic[P, R, T]):
         name: The name by which workers look up the task.
         queue: The name of the task's default queue.
         timeout_s: The time limit of an attempt in seconds, or None.
+        retry: The task's `attempts`, `backoff` and `retry_on`.
     """
 
     def __init__(self, app: TaskSender, function: Callable[P, R], name: str, queue: str) -> None:
+        update_wrapper(self, function)  # First, because it copies the function's attributes over this object's.
         self.app, self.function, self.name, self.queue = app, function, name, queue
         self.signature = Signature(function, name)
         self.timeout_s: float | None = None
-        update_wrapper(self, function)
+        self.retry = RetryPolicy()
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function directly, without a worker."""

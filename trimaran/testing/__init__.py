@@ -25,8 +25,9 @@ if find_spec("pysyncobj") is None:
 
 from trimaran.client.aliases import add_legacy_names
 from trimaran.testing.cluster import AsyncTestClient, InMemoryCluster, TestClient
+from trimaran.testing.enqueued import EnqueuedJob
 
-__all__ = ["AsyncTestClient", "InMemoryCluster", "TestClient"]
+__all__ = ["AsyncTestClient", "EnqueuedJob", "InMemoryCluster", "TestClient"]
 
 
 add_legacy_names(globals())

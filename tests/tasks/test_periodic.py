@@ -1,0 +1,106 @@
+"""Periodic tasks: checks at the decorator, redefinition, and the synchronization of their schedules."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from trimaran.cluster.leader.cron import ScheduleError, parse_cron, unwrap_ranges
+from trimaran.tasks import App
+from trimaran.tasks.schedules import sync_schedules
+from trimaran.tasks.timing import schedule_times
+from trimaran.testing import InMemoryCluster
+
+TERMS = "* */5 0 1 7 12 31 60 1-5 22-2 22-2/2 5-1/0 7-0 SAT-SUN nov-feb MON L LW 5L L-3 1-L MON#1 ? 1,2 3-70 x"
+
+
+def app_with(*names, queue="tasks", **timing):
+    app = App(queue=queue)
+    for name in names:
+        app.task(name=name, **timing or {"every": 3600})(lambda: None)
+    return app
+
+
+@pytest.mark.parametrize(
+    ("timing", "message"),
+    [
+        ({"cron": "0 25 * * *"}, "bad hour"),
+        ({"cron": "0 3 * *"}, "five fields"),
+        ({"cron": "0 0 30 2 *"}, "is invalid"),
+        ({"cron": "@daily", "time_zone": "Europe/Berlim"}, "did you mean Europe/Berlin"),
+        ({"every": 0.5}, "from a second to a year"),
+    ],
+)
+def test_mistyped_timing_raises_at_the_decorator(timing, message):
+    with pytest.raises(ValueError, match=f"task clean: .*{message}"):
+        app_with("clean", **timing)
+
+
+def test_cron_check_agrees_with_the_cluster():
+    rng, verdicts = random.Random(0), set()
+    for count in (5, 6):
+        for position in range(count):
+            for term in TERMS.split():
+                fields = ["*"] * count
+                fields[rng.randrange(count)] = rng.choice(["1", "2", "30"])
+                fields[position] = term
+                expression = " ".join(fields)
+                by_client = is_accepted(lambda text: schedule_times(text, "UTC", None), expression)
+                assert by_client == is_accepted(lambda text: parse_cron(unwrap_ranges(text)), expression), expression
+                verdicts.add(by_client)
+    assert verdicts == {True, False}
+
+
+def is_accepted(check, expression):
+    try:
+        check(expression)
+    except (ValueError, ScheduleError):
+        return False
+    return True
+
+
+def test_notebook_cell_redefines_its_task_and_schedule():
+    app = App()
+    notebook = {"app": app, "__name__": "__main__"}
+    exec("@app.task(every=60)\ndef f(): return 1", notebook)
+    exec("@app.task(every=120)\ndef f(): return 2", notebook)
+    assert (app.tasks["f"](), [each.times for each in app.schedules]) == (2, [{"every_ms": 120_000}])
+    with pytest.raises(ValueError, match="already registered"):
+        exec("@app.task\ndef f(): return 3", {"app": app, "__name__": "other"})
+    with pytest.raises(ValueError, match="already registered"):
+        app_with("twice", "twice")
+
+
+async def test_paused_schedule_stays_paused_and_is_written_only_if_it_differs(monkeypatch):
+    async with InMemoryCluster() as client:
+        request, methods = client.nodes.request, []
+        monkeypatch.setattr(
+            client.nodes, "request", lambda *args, **kw: methods.append(args[0]) or request(*args, **kw)
+        )
+        schedule = client.schedule("tasks-bills")
+        await sync_schedules(app_with("bills", cron="0 3 * * *", time_zone="europe/berlin"), client)
+        await schedule.pause()
+        await sync_schedules(app_with("bills", cron="0 3 * * *", time_zone="europe/berlin"), client)
+        assert methods.count("PUT") == 1
+        await sync_schedules(app_with("bills", every=60), client)
+        info = await schedule.info()
+        assert (info["paused"], info["every_ms"]) == (True, 60_000)
+
+
+async def test_schedule_of_a_removed_task_is_reported_and_kept(caplog):
+    async with InMemoryCluster() as client:
+        await sync_schedules(app_with("old", "kept"), client)
+        await sync_schedules(app_with("theirs", queue="other"), client)
+        await client.schedule("by-hand").create(client.queue("tasks"), '{"task": "old"}', every=60)
+        await sync_schedules(app_with("kept"), client)
+        assert len((await client.request("GET", "/v1/schedules"))["schedules"]) == 4
+    (warning,) = caplog.messages
+    assert warning.endswith("trimaran schedules delete tasks-old")
+
+
+async def test_tasks_with_similar_names_get_separate_schedules():
+    names = ["清理", "备份", "a" * 90 + "1", "a" * 90 + "2"]
+    async with InMemoryCluster(app_with(*names), worker=False) as client:
+        await client.advance_time(3600)
+        assert sorted(job.task for job in await client.enqueued()) == sorted(names)

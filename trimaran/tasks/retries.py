@@ -1,0 +1,142 @@
+"""Retry policies of tasks, and how they combine with a queue's `attempts_max`.
+
+The cluster dead-letters a message at the queue's `attempts_max`, and the worker enforces lower limits. For a task that
+needs more attempts, the worker raises the queue's limit. It keeps the former limit in a tag of the queue, so that tasks
+without their own `attempts` are not affected.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from trimaran.client.base_queue import BaseQueue
+from trimaran.client.errors import AccessDenied, Conflict, DeadLetter
+from trimaran.client.options import Duration, milliseconds
+
+ATTEMPTS_MAX = 1000
+"""The highest `attempts_max` of a queue."""
+BACKOFF_MAX_S = 600.0
+"""A doubling backoff stops growing at this delay."""
+DELAY_MAX_S = 366 * 24 * 3600.0
+JITTER = 0.2
+"""A doubling backoff is shortened by a random fraction of up to this much."""
+DEFAULT_ATTEMPTS_TAG = "default-task-attempts"
+"""The queue tag that holds the former and the raised `attempts_max`, as in `5 of 20`."""
+
+Backoff = Duration | Callable[[int], Duration]
+RetryOn = type[BaseException] | Sequence[type[BaseException]] | Callable[[Exception], bool]
+log = logging.getLogger("trimaran")
+
+
+class AttemptLimits(NamedTuple):
+    """A queue's `attempts_max`, and its limit for tasks without their own. 0 means unlimited."""
+
+    highest: int = 0
+    default: int = 0
+
+    @classmethod
+    def of(cls, settings: Mapping[str, Any]) -> AttemptLimits:
+        """Read the limits from a queue's settings. The tag is obsolete if `attempts_max` was changed after it."""
+        highest = settings["attempts_max"]
+        former, _, raised = settings.get("tags", {}).get(DEFAULT_ATTEMPTS_TAG, "").partition(" of ")
+        return cls(highest, int(former) if former.isdecimal() and raised == str(highest) else highest)
+
+
+class RetryPolicy:
+    """Decides whether and when a failed task is retried. See `App.task` for the arguments.
+
+    Raises:
+        TypeError: An argument has the wrong type.
+        ValueError: `attempts` or `backoff` is out of range.
+    """
+
+    def __init__(
+        self, attempts: int | None = None, backoff: Backoff | None = None, retry_on: RetryOn | None = None
+    ) -> None:
+        if attempts is not None and (type(attempts) is not int or not 1 <= attempts <= ATTEMPTS_MAX):
+            raise ValueError(f"attempts must be from 1 (no retries) to {ATTEMPTS_MAX}, not {attempts!r}")
+        if backoff is not None and not callable(backoff):
+            _delay_s(backoff)
+        self.attempts, self.backoff = attempts, backoff
+        self._is_retried = _predicate(retry_on)
+
+    def is_final(self, error: Exception, attempt: int, limits: AttemptLimits) -> bool:
+        """Whether `error`, raised in attempt number `attempt`, makes the job a dead letter."""
+        if isinstance(error, DeadLetter) or 0 < limits.highest <= attempt:
+            return True
+        if 0 < (self.attempts or limits.default) <= attempt:
+            return True
+        try:
+            return not self._is_retried(error)
+        except Exception:
+            log.exception("the retry_on function failed, so the task is retried")
+            return False
+
+    def delay_s(self, attempt: int) -> float | None:
+        """Return the delay after attempt number `attempt` has failed, or None to use the queue's backoff."""
+        if self.backoff is None:
+            return None
+        if not callable(self.backoff):
+            first_s = _delay_s(self.backoff)
+            return min(first_s * 2.0 ** min(attempt - 1, 40), max(first_s, BACKOFF_MAX_S)) * random.uniform(
+                1 - JITTER, 1
+            )
+        try:
+            return _delay_s(self.backoff(attempt))
+        except Exception:
+            log.exception("the backoff function failed, so the queue's backoff applies")
+            return None
+
+
+async def read_limits(queue: BaseQueue[Any]) -> AttemptLimits:
+    """Fetch a queue's attempt limits."""
+    return AttemptLimits.of(await _settings(queue))
+
+
+async def allow_attempts(queue: BaseQueue[Any], attempts: int) -> AttemptLimits:
+    """Raise the queue's `attempts_max` to `attempts` if it is lower, and return the queue's limits."""
+    while True:
+        settings = await _settings(queue)
+        limits, tags = AttemptLimits.of(settings), settings.get("tags", {})
+        if not 0 < limits.highest < attempts:
+            return limits
+        change = {
+            "attempts_max": attempts,
+            "tags": tags | {DEFAULT_ATTEMPTS_TAG: f"{limits.default} of {attempts}"},
+            "instead_of": {"attempts_max": limits.highest, "tags": tags},
+        }
+        try:
+            await queue.client.nodes.request("PATCH", queue.path, change)
+        except Conflict as rejection:
+            if rejection.error_type != "settings-changed":
+                raise
+        except AccessDenied as denied:
+            detail = f"a task has attempts={attempts}, but queue {queue.name} has attempts_max={limits.highest}"
+            remedy = "Raise the queue's attempts_max, or start one worker with a key that has the manager role"
+            raise AccessDenied(denied.status, denied.problem | {"detail": detail, "remedy": remedy}) from None
+
+
+async def _settings(queue: BaseQueue[Any]) -> dict[str, Any]:
+    settings: dict[str, Any] = (await queue.client.nodes.request("GET", queue.path)).document["settings"]
+    return settings
+
+
+def _delay_s(delay: Duration) -> float:
+    delay_s = milliseconds(delay) / 1000
+    if isinstance(delay, bool) or not 0 <= delay_s <= DELAY_MAX_S:
+        raise ValueError(f"backoff must be a duration from 0 seconds to a year, not {delay!r}")
+    return delay_s
+
+
+def _predicate(retry_on: RetryOn | None) -> Callable[[Exception], bool]:
+    if retry_on is None:
+        return lambda error: True
+    if callable(retry_on) and not isinstance(retry_on, type):
+        return retry_on
+    classes: tuple[Any, ...] = tuple(retry_on) if isinstance(retry_on, tuple | list) else (retry_on,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise TypeError(f"retry_on must be an exception class, a tuple of them, or a function, not {retry_on!r}")
+    return lambda error: isinstance(error, classes)

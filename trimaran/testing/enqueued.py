@@ -1,0 +1,87 @@
+"""Lists the jobs that were enqueued in the test cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from trimaran.client.client import AsyncClient
+from trimaran.tasks.app import App
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.signature import CallBody
+
+
+@dataclass(frozen=True)
+class EnqueuedJob:
+    """A job that was enqueued in the test cluster, whether or not it has run.
+
+    Attributes:
+        task: The name of the task.
+        arguments: The arguments that were passed, by parameter name.
+        queue: The name of the job's queue.
+        id: The job's id.
+        key: The job's lookup key; empty if it has none.
+        group: The job's message group; empty if it has none.
+        priority: The job's priority, from 0 to 9.
+        attributes: The message attributes.
+    """
+
+    task: str
+    arguments: dict[str, Any]
+    queue: str
+    id: int
+    key: str
+    group: str
+    priority: int
+    attributes: Mapping[str, Any]
+
+
+class JobLog:
+    """Combines the jobs that are still in their queues with those that the worker has started."""
+
+    def __init__(self, app: App | None) -> None:
+        self._app = app
+        self._started: dict[tuple[str, int], dict[str, Any]] = {}
+
+    async def middleware(self, call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
+        """Remember each job that starts, because its message disappears with the ack."""
+        if call.message is not None:
+            self._started[call.message.queue.name, call.message.id] = call.message.raw
+        return await call_next()
+
+    async def jobs(self, client: AsyncClient) -> list[EnqueuedJob]:
+        """Return all jobs, oldest first."""
+        messages = await _stored(client) | self._started
+        places = sorted(messages, key=lambda place: (messages[place]["timestamp"], place))
+        return [job for place in places if (job := self._job(place[0], messages[place])) is not None]
+
+    def _job(self, queue: str, message: dict[str, Any]) -> EnqueuedJob | None:
+        try:
+            body = msgspec.json.decode(message["body"], type=CallBody)
+        except msgspec.DecodeError:  # It is not a task call.
+            return None
+        if self._app is not None and body.task in self._app.tasks:
+            arguments = self._app.tasks[body.task].signature.read(body.arguments)
+        else:
+            arguments = {name: msgspec.json.decode(text) for name, text in body.arguments.items()}
+        options = message.get("key", ""), message.get("group", ""), message.get("priority", 0), message["attributes"]
+        return EnqueuedJob(body.task, arguments, queue, message["message_id"], *options)
+
+
+async def _stored(client: AsyncClient) -> dict[tuple[str, int], dict[str, Any]]:
+    """Return the messages of all queues except dead-letter queues, by queue name and id."""
+    queues: list[dict[str, Any]] = []
+    query = ""
+    while page := (await client.request("GET", f"/v1/queues{query}"))["queues"]:
+        queues += page
+        query = f"?after={page[-1]['queue']}"
+    messages: dict[tuple[str, int], dict[str, Any]] = {}
+    for name in {each["queue"] for each in queues} - {each["settings"]["dead_letter_queue"] for each in queues}:
+        after = 0
+        while page := await client.queue(name).peek(after=after, max_messages=1000):
+            messages |= {(name, message["message_id"]): message for message in page}
+            after = page[-1]["message_id"]
+    return messages

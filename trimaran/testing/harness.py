@@ -1,0 +1,122 @@
+"""Connects an application to the test node, and runs its worker. Everything here runs on the node's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import Future
+from threading import Thread
+
+from trimaran.client.client import AsyncClient
+from trimaran.client.options import Duration, milliseconds
+from trimaran.tasks.app import App
+from trimaran.tasks.schedules import sync_schedules
+from trimaran.tasks.worker import Worker
+from trimaran.testing.enqueued import JobLog
+from trimaran.testing.node import Node
+
+POLL_S = 0.005
+
+
+class _RunningWorker:
+    """A worker on the current event loop, or on its own loop in a thread, as in a worker process."""
+
+    def __init__(self, app: App, *, in_thread: bool) -> None:
+        self.worker = Worker(app, grace=0)
+        self._loop: Future[asyncio.AbstractEventLoop] = Future()
+        self.done: asyncio.Future[None]
+        if in_thread:
+            done: Future[None] = Future()
+            self.done = asyncio.wrap_future(done)
+            Thread(target=self._run_in_thread, args=(done,), name="trimaran-test-worker").start()
+        else:
+            self.done = asyncio.create_task(self._run())
+
+    async def stop(self) -> None:
+        """Stop the worker. Raises the error that ended it, if any."""
+        loop = await asyncio.wrap_future(self._loop)
+        if not loop.is_closed():
+            loop.call_soon_threadsafe(self.worker.stop)
+        await self.done
+
+    async def _run(self) -> None:
+        self._loop.set_result(asyncio.get_running_loop())
+        await self.worker.run()
+
+    def _run_in_thread(self, done: Future[None]) -> None:
+        try:
+            asyncio.run(self._run())
+        except BaseException as error:
+            done.set_exception(error)
+        else:
+            done.set_result(None)
+
+
+class Harness:
+    """A test node, with an optional application and its worker."""
+
+    def __init__(self, app: App | None, *, keeps_worker: bool, in_thread: bool) -> None:
+        self._app, self._keeps_worker, self._in_thread = app, keeps_worker, in_thread
+        self._running: _RunningWorker | None = None
+        self.node, self.log = Node(), JobLog(app)
+
+    async def start(self) -> str:
+        """Start the node, create the application's queues and schedules, and start its worker. Returns the URL."""
+        url, app = await self.node.start(), self._app
+        if app is None:
+            return url
+        self._previous_urls = app.urls
+        app.connect(url)
+        app.middleware.insert(0, self.log.middleware)
+        try:
+            async with AsyncClient(url) as client:
+                for name in app.queue_names:
+                    await app.create_queue(client.queue(name, str))
+                await sync_schedules(app, client)
+        except BaseException:
+            self.restore_app()
+            await self.node.stop()
+            raise
+        if self._keeps_worker:
+            self._running = _RunningWorker(app, in_thread=self._in_thread)
+        return url
+
+    async def stop_worker(self) -> None:
+        """Stop the worker if it is running."""
+        running, self._running = self._running, None
+        if running is not None:
+            await running.stop()
+
+    def restore_app(self) -> None:
+        """Point the application at its previous cluster."""
+        if self._app is not None:
+            self._app.middleware[:] = [each for each in self._app.middleware if each != self.log.middleware]
+            self._app.connect(self._previous_urls)
+
+    async def advance_time(self, duration: Duration) -> None:
+        """Advance the clock. A running worker keeps its leases, as it would in real time."""
+        renewed = self._app.queue_names if self._app is not None and self._running is not None else ()
+        await self.node.shard.advance_time(milliseconds(duration) / 1000, renewed)
+
+    async def run_until_idle(self, *, delayed: bool, timeout: Duration) -> None:
+        """See `TestClient.run_until_idle`."""
+        if self._app is None:
+            raise RuntimeError(
+                "there are no tasks to run: use InMemoryCluster(app), or define the fixture trimaran_app"
+            )
+        running = self._running = self._running or _RunningWorker(self._app, in_thread=self._in_thread)
+        shard, queues, timeout_s = self.node.shard, self._app.queue_names, milliseconds(timeout) / 1000
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not running.done.done():
+                    if not shard.is_idle(queues) or running.worker.has_running_tasks:
+                        await asyncio.sleep(POLL_S)
+                    elif delayed and (due_s := shard.next_due_s(queues)) is not None:
+                        await self.advance_time(due_s)
+                        await asyncio.sleep(0)
+                    else:
+                        return
+        except TimeoutError:
+            raise TimeoutError(f"jobs are still waiting or running after {timeout_s:g} s") from None
+        finally:
+            if not self._keeps_worker or running.done.done():
+                await self.stop_worker()

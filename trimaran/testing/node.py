@@ -1,0 +1,179 @@
+"""The node of the test cluster: a single replica on an in-memory store, behind an HTTP gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Iterator, Sequence
+from typing import cast
+
+import msgspec
+
+from trimaran.api.app import HttpServer
+from trimaran.api.http.request import HttpSettings
+from trimaran.cluster.audit import AuditLog
+from trimaran.cluster.client.client import ClusterClient as Gateway
+from trimaran.cluster.client.links import Leader
+from trimaran.cluster.metrics import ProcessMetrics
+from trimaran.cluster.network.wire import (
+    CANCEL,
+    CANCEL_PAYLOAD,
+    CONTROL_REQUEST,
+    OPERATIONS,
+    AuditRequest,
+    AuditResponse,
+    Connection,
+    ControlResponse,
+    DigestResponse,
+    LocalReadRequest,
+    MetricsRequest,
+    MetricsResponse,
+    control_request_decoder,
+)
+from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.replica.replica import Replica
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.limits import HOLD_MS_MAX
+from trimaran.storage.lookup import find_queue, segments_after, state_of
+from trimaran.storage.operations.settle import Claim, Extend
+from trimaran.storage.records import Segment
+
+NAME = "test"
+RENEWED_LEASE_MS = 30_000
+"""The time that is left of a renewed lease after the clock has been advanced."""
+
+
+class _Shard(Gateway):
+    """A gateway's cluster client with an embedded single-replica shard, which is ticked whenever a timer is due."""
+
+    def __init__(self) -> None:
+        super().__init__(NAME, "")
+        self._clock_offset_s = 0.0
+        self._audit, self._store = AuditLog(None), MemoryStore()
+        self._replica = Replica(
+            NAME,
+            [NAME],
+            self._store,
+            post=lambda node, message: None,
+            answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
+            monotonic=self._now_s,
+            wall_ms=lambda: time.time_ns() // 1_000_000 + round(1000 * self._clock_offset_s),
+            rng=random.Random(0),
+            tuning=Tuning(),
+            disk_reserve_bytes=0,
+        )
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def start(self) -> None:
+        """Advance the clock until the replica has become the leader."""
+        while not self._replica.report().serving:
+            self._clock_offset_s += 0.01
+            self._tick()
+        own = self._links.own
+        own.connection = cast(Connection, self)
+        self._links.leader = Leader(NAME, self._replica.report().term, own.connection)
+        self._links.note_quorum(has_quorum=True)
+
+    async def close(self) -> None:
+        """Stop the shard, discarding its data."""
+        if self._timer is not None:
+            self._timer.cancel()
+        await super().close()
+
+    async def advance_time(self, duration_s: float, renewed: Sequence[str]) -> None:
+        """Advance the clock, and run everything that becomes due. Leases in the queues `renewed` do not expire."""
+        self._run_due()
+        while expiring := self._expiring(renewed, round(1000 * duration_s)):
+            for queue, claim in expiring:
+                lease_ms = min(round(1000 * duration_s) + RENEWED_LEASE_MS, HOLD_MS_MAX)
+                await self.submit(Extend(queue, [claim], lease_ms), timeout_ms=RENEWED_LEASE_MS)
+            self._run_due()  # In the meantime, the worker may have received messages or shortened a lease again.
+        self._clock_offset_s += duration_s
+        self._run_due()
+
+    def is_idle(self, queues: Sequence[str]) -> bool:
+        """Whether no message in these queues is ready or leased."""
+        self._run_due()
+        return all(state_of(segment) in ("delayed", "dead") for _, _, segment in self._segments(queues))
+
+    def next_due_s(self, queues: Sequence[str]) -> float | None:
+        """Return the time until the first delayed message in these queues is due, or None if there is none."""
+        times = [segment.due_ms for _, _, segment in self._segments(queues) if state_of(segment) == "delayed"]
+        return max(1, min(times) - self._replica.clock.now_ms()) / 1000 if times else None
+
+    def _expiring(self, queues: Sequence[str], duration_ms: int) -> list[tuple[str, Claim]]:
+        """Return the leases that would have expired, or nearly so, after `duration_ms`."""
+        end_ms = self._replica.clock.now_ms() + min(duration_ms, HOLD_MS_MAX - RENEWED_LEASE_MS) + RENEWED_LEASE_MS // 2
+        return [
+            (name, Claim(segment.token, chunk_id + segment.first, segment.count))
+            for name, chunk_id, segment in self._segments(queues)
+            if segment.token > 0 and segment.due_ms < end_ms
+        ]
+
+    def _segments(self, queues: Sequence[str]) -> Iterator[tuple[str, int, Segment]]:
+        for name in queues:
+            if (queue := find_queue(self._store, name)) is not None:
+                yield from ((name, chunk_id, segment) for chunk_id, _, segment in segments_after(self._store, queue, 0))
+
+    def _run_due(self) -> None:
+        self._tick()
+        while self._replica.next_wakeup() <= self._now_s():
+            self._tick()
+
+    def send(self, kind: int, *parts: bytes) -> None:
+        """Handle a frame from the gateway, as the shard process would."""
+        payload = memoryview(b"".join(parts))
+        if kind == OPERATIONS:
+            self._replica.request(self, payload)
+        elif kind == CANCEL:
+            self._replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
+        elif kind == CONTROL_REQUEST:
+            self._on_response(self._answer(payload))
+        self._wake_in(0)
+
+    def _answer(self, payload: memoryview) -> ControlResponse:
+        match question := control_request_decoder.decode(payload):
+            case LocalReadRequest():
+                return self._replica.read_local(question)
+            case MetricsRequest():
+                shard = self._replica.measure(ProcessMetrics(), ())
+                return MetricsResponse(question.number, shard, {question.name: question.own})
+            case AuditRequest():
+                self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
+                return AuditResponse(question.number, self._audit.latest(question.limit))
+            case _:
+                return DigestResponse(question.number, 0, b"", 0, "the in-memory cluster has no digests")
+
+    def _now_s(self) -> float:
+        return time.monotonic() + self._clock_offset_s
+
+    def _tick(self) -> None:
+        self._replica.tick()
+        own, members = self._links.own, self._replica.members()
+        own.report, own.heard_s = msgspec.structs.replace(self._replica.report(), members=members), time.monotonic()
+        self._links.members, self._links.cluster = members, own.report.cluster
+        self._wake_in(self._replica.next_wakeup() - self._now_s())
+
+    def _wake_in(self, delay_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(max(0.0, delay_s), self._tick)
+
+
+class Node:
+    """The shard, and an HTTP server for it on a free loopback port."""
+
+    def __init__(self) -> None:
+        self.shard = _Shard()
+        self._server = HttpServer(self.shard, HttpSettings())
+
+    async def start(self) -> str:
+        """Start serving, and return the URL."""
+        await self.shard.start()
+        return f"http://127.0.0.1:{await self._server.start('127.0.0.1', 0)}"
+
+    async def stop(self) -> None:
+        """Stop without waiting for open requests."""
+        await self._server.close()
+        await self.shard.close()
