@@ -52,7 +52,11 @@ def missing_packages() -> list[str]:
 
 def install() -> None:
     """Install the missing tools, if running as root on Debian."""
-    packages = missing_packages()
+    install_packages(missing_packages())
+
+
+def install_packages(packages: Sequence[str]) -> None:
+    """Install Debian packages, if running as root on Debian."""
     if not packages or os.geteuid() != 0 or shutil.which("apt-get") is None:
         return
     sys.stderr.write(f"==> installing {', '.join(packages)}\n")

@@ -6,8 +6,8 @@ from tests.test_layout import ROOT, imports
 
 
 def test_client_and_tasks_have_no_import_cycles():
-    paths = [path for package in ("client", "tasks") for path in (ROOT / "trimaran" / package).glob("[!_]*.py")]
-    modules = {f"trimaran.{path.parent.name}.{path.stem}": path for path in paths}
+    paths = [path for package in ("client", "tasks") for path in (ROOT / "trimaran" / package).rglob("[!_]*.py")]
+    modules = {".".join(path.relative_to(ROOT).with_suffix("").parts): path for path in paths}
     graph = {name: imports(path) & modules.keys() for name, path in modules.items()}
     assert "trimaran.client.messages" in graph["trimaran.client.queues"]
     TopologicalSorter(graph).prepare()  # Raises `CycleError`, which lists the cycle.

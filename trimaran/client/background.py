@@ -1,6 +1,7 @@
 """The background event loop that runs the requests of blocking clients and extends their leases.
 
-Its thread starts with the first request, and again in each forked process.
+Its thread starts with the first request, and again in each forked process. Where no thread can be started, the loop
+runs in the thread that waits for a result.
 """
 
 from __future__ import annotations
@@ -12,13 +13,15 @@ import sys
 import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
-from weakref import WeakKeyDictionary, WeakSet
+from contextlib import suppress
+from typing import Any, Protocol, TypeVar
+from weakref import WeakKeyDictionary, WeakSet, ref
 
-if TYPE_CHECKING:
-    from aiohttp import ClientSession
+from trimaran.client.threads import Event, is_gevent_active, native_lock, start_thread, thread_id, unpatched
 
 T = TypeVar("T")
+INLINE_SLICE_S = 0.05
+"""Without a background thread, waiting threads take turns of this length at running the loop."""
 
 
 class _ManagedClient(Protocol):
@@ -28,24 +31,58 @@ class _ManagedClient(Protocol):
     def close(self) -> None: ...
 
 
+class _Connections(Protocol):
+    """Connections that reopen when they are used after `close`."""
+
+    async def close(self) -> None: ...
+
+
+class _Result(Future[T]):
+    """The future of a coroutine on the background loop. Waiting for it blocks only the calling thread or greenlet."""
+
+    def __init__(self, owner: _Loop) -> None:
+        super().__init__()
+        if is_gevent_active():
+            self._condition = threading.Condition(unpatched("_thread", "RLock")())
+        self._owner, self._finished = owner, Event()
+        self.add_done_callback(_Result._wake)
+
+    def result(self, timeout: float | None = None) -> T:
+        self._owner.wait(self._finished, timeout)
+        return super().result(0)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._owner.wait(self._finished, timeout)
+        return super().exception(0)
+
+    def _wake(self: Any) -> None:
+        self._finished.set()
+
+
 class _Loop:
     """An event loop in a daemon thread, shared by all blocking clients of the process."""
 
     def __init__(self) -> None:
-        self._start_lock = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
         self._inherited: list[object] = []
-        self.is_shut_down = False
+        self._fork_locks: dict[int, threading.Lock] = {}
+        self._exiting_thread: int | None = None
+        """The thread that runs the `atexit` functions, once `shutdown` has run."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self._start_lock, self._inline_lock = native_lock(), native_lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._has_thread = False
+        self._running_thread: int | None = None
+        self._process = os.getpid()
 
     def start(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Schedule a coroutine on the loop, starting the thread if necessary."""
-        with self._start_lock:
-            if self._loop is None:
-                self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(target=self._loop.run_forever, name="trimaran", daemon=True)
-                self._thread.start()
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        """Schedule a coroutine on the loop, starting the thread if necessary. Cancelling the future cancels it."""
+        self.check_fork()
+        loop = self._loop if self._has_thread and self._loop is not None else self._start_loop()
+        result: _Result[T] = _Result(self)
+        loop.call_soon_threadsafe(_start_task, loop, coroutine, result)
+        return result
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Interrupting the wait cancels the coroutine."""
@@ -58,40 +95,141 @@ class _Loop:
         except BaseException:
             future.cancel()
             raise
+        finally:
+            if self._exiting_thread == thread_id():  # No later `atexit` function will close the connections.
+                self.start(self._close_connections()).result()
+
+    def wait(self, event: Event, timeout_s: float | None) -> None:
+        """Wait for an event that the loop will set. Without a background thread, run the loop meanwhile."""
+        if self._has_thread or self._loop is None:
+            event.wait(timeout_s)
+            return
+        until_s = None if timeout_s is None else self._loop.time() + timeout_s
+        while not event.is_set() and (until_s is None or self._loop.time() < until_s):
+            if not self._has_thread and self._inline_lock.acquire(blocking=False):
+                try:
+                    self._run_slice(self._loop)
+                finally:
+                    self._inline_lock.release()
+            else:
+                event.wait(INLINE_SLICE_S)
+
+    @property
+    def is_shut_down(self) -> bool:
+        """Whether the interpreter is exiting. Only `atexit` functions can still use clients."""
+        return self._exiting_thread is not None
 
     @property
     def can_block(self) -> bool:
-        """Whether the caller can wait for the loop. That would hang on the loop's own thread, and after shutdown."""
-        return not self.is_shut_down and threading.current_thread() is not self._thread
+        """Whether the caller can wait for the loop. That would hang on the loop's own thread, and in finalization."""
+        self.check_fork()
+        thread = thread_id()
+        return thread != self._running_thread and self._exiting_thread in (None, thread) and not sys.is_finalizing()
 
     def shutdown(self) -> None:
         """Close all clients and release their messages. Called at exit, while daemon threads are still running."""
+        self.check_fork()
         if self._loop is not None:
             for client in list(CLIENTS):
                 client.close()
-            for session, loop in list(SESSIONS.items()):
-                if loop is self._loop:
-                    self.run(session.close())
-        self.is_shut_down = True
+            self.run(self._close_connections())
+        self._exiting_thread = thread_id()
 
-    def reset_after_fork(self) -> None:
-        """Discard the parent's thread and connections in a forked process.
+    def check_fork(self) -> None:
+        """In a forked process, discard the parent's thread and connections.
 
+        Servers written in C fork without running Python's hooks, so every use of a client compares the process id.
         The inherited objects stay referenced forever. If the child closed their connections, the parent would stop
         receiving responses on them.
         """
-        inherited = [*self._inherited, self._loop, *(client.reset_after_fork() for client in list(CLIENTS))]
-        self.__init__()  # type: ignore[misc]
-        self._inherited = inherited
+        if self._process != (process := os.getpid()):
+            with self._fork_locks.setdefault(process, native_lock()):
+                if self._process != process:
+                    self._inherited += [self._loop, *CONNECTIONS]
+                    self._inherited += [client.reset_after_fork() for client in list(CLIENTS)]
+                    self._exiting_thread = None
+                    self._reset()
+
+    def _start_loop(self) -> asyncio.AbstractEventLoop:
+        with self._start_lock:
+            if not self._has_thread:
+                is_ready = native_lock()
+                is_ready.acquire()
+                if start_thread(lambda: self._run_thread(is_ready), "trimaran"):
+                    is_ready.acquire()
+                    self._has_thread = True
+            if self._loop is None:
+                self._loop = asyncio.new_event_loop()
+            return self._loop
+
+    def _run_thread(self, is_ready: threading.Lock) -> None:
+        try:  # gevent binds a socket to the thread that created it, so the loop's own sockets are created here.
+            loop = self._loop = self._loop or asyncio.new_event_loop()
+        finally:
+            is_ready.release()
+        with self._inline_lock:
+            self._running_thread = thread_id()
+            loop.run_forever()
+
+    def _run_slice(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Run the loop in this thread until a coroutine finishes, or for one slice."""
+        outer = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)
+        self._running_thread, timer = thread_id(), loop.call_later(INLINE_SLICE_S, loop.stop)
+        try:
+            loop.run_forever()
+        finally:
+            timer.cancel()
+            self._running_thread = None
+            asyncio._set_running_loop(outer)
+
+    def on_finished(self) -> None:
+        """End the current slice, if a waiting thread is running the loop."""
+        if not self._has_thread and self._loop is not None:
+            self._loop.stop()
+
+    async def _close_connections(self) -> None:
+        for connections, loop in list(CONNECTIONS.items()):
+            if loop is self._loop:
+                await connections.close()
+
+
+def _start_task(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T], result: _Result[T]) -> None:
+    """Run a coroutine as a task, and link the task and the future in both directions."""
+
+    def on_task_done(task: asyncio.Task[T]) -> None:
+        _TASKS.discard(task)
+        if task.cancelled():
+            result.cancel()
+        error = None if task.cancelled() else task.exception()
+        if result.set_running_or_notify_cancel():
+            result.set_result(task.result()) if error is None else result.set_exception(error)
+        LOOP.on_finished()
+
+    def on_result_done(done: Future[T]) -> None:
+        if done.cancelled() and (running := reference()) is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(running.cancel)
+
+    task = loop.create_task(coroutine)
+    reference = ref(task)
+    _TASKS.add(task)
+    task.add_done_callback(on_task_done)
+    result.add_done_callback(on_result_done)
 
 
 LOOP = _Loop()
 CLIENTS: WeakSet[_ManagedClient] = WeakSet()
-SESSIONS: WeakKeyDictionary[ClientSession, asyncio.AbstractEventLoop] = WeakKeyDictionary()
-"""All HTTP sessions, including those of unclosed clients, which aiohttp would otherwise warn about at exit."""
-atexit.register(LOOP.shutdown)
+CONNECTIONS: WeakKeyDictionary[_Connections, asyncio.AbstractEventLoop] = WeakKeyDictionary()
+"""All open connections, including those of unclosed clients, which aiohttp would otherwise warn about at exit."""
+_TASKS: set[asyncio.Task[Any]] = set()
+"""The running coroutines. The loop itself holds only weak references to its tasks."""
+if threading.main_thread().is_alive() or threading.current_thread() is not threading.main_thread():
+    atexit.register(LOOP.shutdown)
+else:  # An `atexit` function is importing this module, so a newly registered function would never run.
+    LOOP.shutdown()
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=LOOP.reset_after_fork)
+    os.register_at_fork(after_in_child=LOOP.check_fork)
 
 
 def in_background(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -72,10 +72,14 @@ class BaseQueue(Generic[T]):
                 trace=trace,
             )
         except NotFound as rejection:
-            if rejection.error_type != "queue-not-found":
-                raise
-            overrides = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
-            raise NotFound(rejection.status, rejection.problem | overrides) from None
+            raise self._with_remedy(rejection) from None
+
+    def _with_remedy(self, rejection: NotFound) -> NotFound:
+        """If the queue does not exist, return an error that says how to create it in Python."""
+        if rejection.error_type != "queue-not-found":
+            return rejection
+        overrides = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
+        return NotFound(rejection.status, rejection.problem | overrides)
 
     async def _post_acks(self, acks: Sequence[Ack]) -> list[bool | None]:
         notes = {ack.receipt: ack.note for ack in acks if ack.note is not None}

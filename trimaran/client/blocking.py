@@ -11,12 +11,14 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
+from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, Settings
 from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
-from trimaran.client.topics import AsyncTopic
+from trimaran.client.topics import AsyncTopic, receiving_queues
+from trimaran.client.transport.direct import DirectConnection
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -50,16 +52,26 @@ class Client(Aliased):
         retry_timeout: Duration = RETRY_TIMEOUT_S,
     ) -> None:
         self._create_core = partial(AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout)
+        LOOP.check_fork()
         self.core = self._create_core()
-        """The underlying `AsyncClient`, which runs on the background loop."""
         CLIENTS.add(self)
+
+    @property
+    def core(self) -> AsyncClient:
+        """The underlying `AsyncClient`, which runs on the background loop."""
+        LOOP.check_fork()
+        return self._core
+
+    @core.setter
+    def core(self, core: AsyncClient) -> None:
+        self._core, self._direct = core, DirectConnection(core.nodes)
 
     def reset_after_fork(self) -> AsyncClient:
         """Internal: replace the client inherited from the parent process, and return the inherited one.
 
         The parent keeps its connections and leases.
         """
-        inherited, self.core = self.core, self._create_core()
+        inherited, self.core = self._core, self._create_core()
         return inherited
 
     @overload
@@ -89,6 +101,7 @@ class Client(Aliased):
     def close(self) -> None:
         """Release all unsettled messages and close the connections."""
         LOOP.run(self.core.close())
+        self._direct.close()
 
     def __enter__(self) -> Self:
         return self
@@ -104,12 +117,15 @@ class Queue(Aliased, Generic[T]):
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
         self._client, self.name, self._body_type = client, name, body_type
+        self._core: AsyncQueue[T] | None = None
 
     @property
     def core(self) -> AsyncQueue[T]:
         """The underlying `AsyncQueue`."""
-        result: AsyncQueue[T] = self._client.core.queue(self.name, self._body_type)  # type: ignore[arg-type]
-        return result
+        client = self._client.core
+        if self._core is None or self._core.client is not client:
+            self._core = client.queue(self.name, self._body_type)  # type: ignore[arg-type]
+        return self._core
 
     def create(self, **settings: Unpack[Settings]) -> Self:
         """Create the queue, or update the given settings if it exists: `create(lease=60, attempts_max=5)`."""
@@ -118,7 +134,17 @@ class Queue(Aliased, Generic[T]):
 
     def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the nodes has it on disk."""
-        return LOOP.run(self.core.send(body, idempotency_key=idempotency_key, **options))
+        core, direct = self.core, self._client._direct
+        if not direct.acquire():  # Concurrent sends are batched on the background loop.
+            return LOOP.run(core.send(body, idempotency_key=idempotency_key, **options))
+        try:
+            document = direct.request(core._send_request(body, idempotency_key, options))
+        except NotFound as rejection:
+            raise core._with_remedy(rejection) from None
+        finally:
+            direct.release()
+        message_id: int = document["messages"][0]["message_id"]
+        return message_id
 
     def send_batch(
         self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
@@ -262,7 +288,13 @@ class Topic(Aliased, Generic[T]):
         self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[str]:
         """Publish a message, and return the names of the queues that received it."""
-        return LOOP.run(self.core.publish(body, routing_key=routing_key, idempotency_key=idempotency_key, **options))
+        core, direct = self.core, self._client._direct
+        if not direct.acquire():
+            return LOOP.run(core.publish(body, routing_key=routing_key, idempotency_key=idempotency_key, **options))
+        try:
+            return receiving_queues(direct.request(core._publish_request(body, routing_key, idempotency_key, options)))
+        finally:
+            direct.release()
 
     def delete(self) -> None:
         """Delete the topic and its subscriptions. Messages that are already in queues remain."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import errno
 import logging
 import os
 import re
@@ -12,34 +11,28 @@ import ssl
 import time
 import weakref
 from contextlib import suppress
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import parse_qs, quote, urlsplit
-from uuid import uuid4
 
 import aiohttp
 import msgspec
 
 from trimaran import __version__
-from trimaran.client.background import SESSIONS
-from trimaran.client.errors import APIError, Unavailable, Unencodable, api_error
+from trimaran.client.background import CONNECTIONS
+from trimaran.client.errors import Unencodable
+from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, MSGPACK, Request, RetryableError, describe, interpret
+from trimaran.client.transport.resolver import Resolver
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """The addresses of `trimaran local`."""
-CONNECT_TIMEOUT_S = 2.0
-"""A node that does not accept a connection within this time is treated as down."""
 RESPONSE_TIMEOUT_S = 15.0
 """Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
 BACKOFF_S = 0.05
 """Backoff after every node has failed, multiplied by the number of attempts so far and capped at one second."""
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
-JSON, MSGPACK = "application/json", "application/msgpack"
-_HOSTNAME_MISMATCH = (62, 64)
-"""OpenSSL's verification codes for a host name mismatch and an IP address mismatch."""
 log = logging.getLogger("trimaran")
 
 
@@ -48,45 +41,6 @@ class Response(NamedTuple):
 
     document: Any
     is_repeat: bool
-
-
-class _RetryableError(Exception):
-    """An attempt failed, and the request should be retried."""
-
-    def __init__(
-        self,
-        detail: str,
-        *,
-        is_unknown: bool = False,
-        is_untrusted: bool = False,
-        pause_s: float = 0.0,
-        rejection: APIError | None = None,
-    ) -> None:
-        """Describe a failed attempt.
-
-        Args:
-            detail: The cause of the failure.
-            is_unknown: Whether the attempt may have taken effect.
-            is_untrusted: Whether the node's certificate failed verification.
-            pause_s: If not zero, wait this long and retry the same node.
-            rejection: The error to raise if this was the last attempt.
-        """
-        super().__init__(detail.rstrip("."))
-        self.is_unknown, self.is_untrusted, self.pause_s, self._rejection = is_unknown, is_untrusted, pause_s, rejection
-
-    def final_error(
-        self, failures: dict[str, str], retry_timeout_s: float, outcome: Literal["not_done", "unknown"]
-    ) -> Exception:
-        """Return the exception to raise when no attempts are left."""
-        if self._rejection is not None:
-            return self._rejection
-        details = "; ".join(f"{url}: {reason}" for url, reason in failures.items())
-        if self.is_untrusted:
-            return Unavailable(f"{details}.", outcome, failures)
-        remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
-        return Unavailable(
-            f"no node completed the request within {retry_timeout_s:g} s. {details}. {remedy}.", outcome, failures
-        )
 
 
 class Nodes:
@@ -112,7 +66,7 @@ class Nodes:
         for url in self.urls or [given]:
             if not _is_url(url):
                 raise ValueError(f"{url!r} is not a valid node URL: give one or more, such as http://127.0.0.1:7700")
-        self._headers = {
+        self.headers = {
             "Content-Type": media_type,
             "Accept": media_type,
             "User-Agent": f"trimaran-python/{__version__}",
@@ -121,10 +75,11 @@ class Nodes:
         if access_key:
             if ":" not in access_key:
                 raise ValueError("the access key must have the form ID:SECRET")
-            self._headers["Authorization"] = "Basic " + base64.b64encode(access_key.encode()).decode()
+            self.headers["Authorization"] = "Basic " + base64.b64encode(access_key.encode()).decode()
         self._ca_file = os.path.expanduser(ca_file or os.environ.get("TRIMARAN_CA", "").strip()) or None
         if self._ca_file and not Path(self._ca_file).is_file():
             raise ValueError(f"CA file {self._ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.pem")
+        self._tls: ssl.SSLContext | None = None
         self._retry_timeout_s = retry_timeout_s
         self._http: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -132,7 +87,7 @@ class Nodes:
 
     async def close(self) -> None:
         """Close the connections."""
-        http, self._http = self._http, None
+        http, self._http, self._tls = self._http, None, None
         if http is not None:
             self._finalizer.detach()
             await http.close()
@@ -166,25 +121,66 @@ class Nodes:
             Unavailable: No node completed the request in time.
             Unencodable: `document` cannot be encoded.
         """
-        headers = ({"If-None-Match": "*"} if only_new else {}) | (trace or {})
+        request = self.prepare(
+            method,
+            path,
+            document,
+            idempotency_key=idempotency_key,
+            deduplicate=deduplicate,
+            trace=trace,
+            response_timeout_s=response_timeout_s + _wait_s(path, document),
+        )
+        if only_new:
+            request.headers["If-None-Match"] = "*"
+        return await self.perform(request)
+
+    def prepare(
+        self,
+        method: str,
+        path: str,
+        document: Any,
+        *,
+        idempotency_key: str | None = None,
+        deduplicate: bool = True,
+        trace: dict[str, str] | None = None,
+        response_timeout_s: float = RESPONSE_TIMEOUT_S,
+    ) -> Request:
+        """Encode a request. See `request` for the arguments. Raises `Unencodable`."""
+        headers = {name: value for name, value in trace.items() if value.isprintable()} if trace else {}
         if deduplicate and method != "GET":
-            headers["Idempotency-Key"] = str(uuid4()) if idempotency_key is None else _header_value(idempotency_key)
+            headers["Idempotency-Key"] = (
+                os.urandom(16).hex() if idempotency_key is None else _header_value(idempotency_key)
+            )
         try:
             data = None if document is None else self._encode(document)
         except (TypeError, UnicodeEncodeError, OverflowError, RecursionError) as error:
             raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
-        wait_s = _wait_s(path, document)
-        attempts, untrusted, is_repeat, first_failure_s = 0, 0, False, 0.0
+        return Request(method, path, data, headers, response_timeout_s)
+
+    async def perform(
+        self, request: Request, *, failed: tuple[str, RetryableError] | None = None, is_repeat: bool = False
+    ) -> Response:
+        """Send an encoded request, with the retries and errors of `request`.
+
+        Args:
+            request: The request.
+            failed: The URL and the failure of a first attempt that the caller has made.
+            is_repeat: Whether the request may have taken effect already.
+        """
+        attempts, untrusted, first_failure_s = 0, 0, 0.0
         failures: dict[str, str] = {}
         while True:
             url, attempts = self.urls[0], attempts + 1
-            try:
-                document = await self._attempt(method, url, path, data, headers, response_timeout_s + wait_s)
-            except _RetryableError as error:
-                failure = error
+            if failed is not None:
+                (url, failure), failed = failed, None
             else:
-                self._has_logged_outage = False
-                return Response(document, is_repeat)
+                try:
+                    document = await self._attempt(url, request)
+                except RetryableError as error:
+                    failure = error
+                else:
+                    self._has_logged_outage = False
+                    return Response(document, is_repeat)
             failures[url] = str(failure)
             is_repeat |= failure.is_unknown
             untrusted += failure.is_untrusted
@@ -206,32 +202,33 @@ class Nodes:
                 )
             await asyncio.sleep(pause_s)
 
-    async def _attempt(
-        self, method: str, url: str, path: str, data: bytes | None, headers: dict[str, str], response_timeout_s: float
-    ) -> Any:
-        """Send the request to one node. Raises `_RetryableError` if a retry may succeed, and `APIError` otherwise."""
+    def tls_context(self) -> ssl.SSLContext:
+        """Return the TLS settings. They are created once, because loading the system's certificates is slow."""
+        if self._tls is None:
+            self._tls = ssl.create_default_context(cafile=self._ca_file)
+        return self._tls
+
+    async def _attempt(self, url: str, request: Request) -> Any:
+        """Send the request to one node. Raises `RetryableError` if a retry may succeed, and `APIError` otherwise."""
         http = await self._session()
-        timeout = aiohttp.ClientTimeout(total=response_timeout_s, connect=CONNECT_TIMEOUT_S)
+        timeout = aiohttp.ClientTimeout(total=request.timeout_s, connect=CONNECT_TIMEOUT_S)
         try:
             async with http.request(
-                method, url + path, data=data, headers=headers, timeout=timeout, allow_redirects=False
+                request.method,
+                url + request.path,
+                data=request.data,
+                headers=request.headers,
+                timeout=timeout,
+                allow_redirects=False,
             ) as response:
-                decoded = _decode(response, await response.read())
+                data = await response.read()
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            raise _RetryableError(_describe(error), is_untrusted=isinstance(error, ssl.CertificateError)) from error
+            raise RetryableError(
+                describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
+            ) from error
         except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
-            raise _RetryableError(_describe(error), is_unknown=True) from error
-        if response.status < 300:
-            return decoded
-        rejection = api_error(response.status, decoded)
-        if response.status == 429 and "Retry-After" in response.headers:
-            raise _RetryableError(
-                str(rejection), pause_s=_retry_after_s(response.headers["Retry-After"]), rejection=rejection
-            )
-        if response.status in (502, 503, 504):  # 502 and 504 come from a proxy, which cannot know the outcome.
-            outcome = f" (outcome: {decoded['outcome']})" if "outcome" in decoded else ""
-            raise _RetryableError(str(rejection).rstrip(".") + outcome, is_unknown=decoded.get("outcome") != "not_done")
-        raise rejection
+            raise RetryableError(describe(error), is_unknown=True) from error
+        return interpret(url, request.path, response.status, response.headers, data)
 
     async def _session(self) -> aiohttp.ClientSession:
         """Return the HTTP session. A session is bound to its event loop, so each `asyncio.run` gets a new one."""
@@ -244,10 +241,10 @@ class Nodes:
             await self.close()
             self._loop = loop
         if self._http is None:
-            tls = ssl.create_default_context(cafile=self._ca_file) if self._ca_file else True
-            connector = aiohttp.TCPConnector(limit=0, ssl=tls)
-            self._http = aiohttp.ClientSession(headers=self._headers, connector=connector)
-            SESSIONS[self._http] = loop
+            tls = self.tls_context() if self._ca_file else True
+            connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
+            self._http = aiohttp.ClientSession(headers=self.headers, connector=connector)
+            CONNECTIONS[self] = loop
             self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(self, _close_soon, loop, self._http)
             self._finalizer.atexit = False
         return self._http
@@ -257,25 +254,6 @@ def _close_soon(loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession) ->
     """Close the session of a garbage-collected client. Safe to call from any thread."""
     with suppress(RuntimeError):  # The loop is closed.
         loop.call_soon_threadsafe(lambda: loop.create_task(http.close()))
-
-
-def _describe(error: Exception) -> str:
-    """Describe a connection error for the user, with a remedy where possible."""
-    match error:
-        case aiohttp.ClientConnectorCertificateError(certificate_error=ssl.SSLCertVerificationError() as cause):
-            remedy = "pass the CA certificate with --ca or TRIMARAN_CA (in Python: ca=)"
-            if cause.verify_code in _HOSTNAME_MISMATCH:
-                remedy = "use a host name or address that the certificate lists"
-            return f"certificate verification failed: {cause.verify_message.rstrip('.')}: {remedy}"
-        case aiohttp.ClientSSLError():
-            return "TLS handshake failed: if the node serves plain HTTP, use http://"
-        case aiohttp.ClientConnectorError(errno=errno.ECONNREFUSED):
-            return "connection refused"
-        case aiohttp.ServerDisconnectedError():
-            return "connection closed without a response: if the node serves HTTPS, use https://"
-        case TimeoutError():
-            return "timed out"
-    return str(error) or type(error).__name__
 
 
 def _wait_s(path: str, document: Any) -> float:
@@ -309,34 +287,3 @@ def _header_value(idempotency_key: str) -> str:
     """Encode an idempotency key as a valid header value. Empty and overlong keys are hashed."""
     name = quote(idempotency_key, safe="!*'();:@&=+$,/?#[]")
     return name if 0 < len(name) <= 255 else sha256(idempotency_key.encode()).hexdigest()
-
-
-def _retry_after_s(retry_after: str) -> float:
-    """Parse a Retry-After header, which holds seconds or a date. Returns one second if it is invalid."""
-    try:
-        if retry_after.isdecimal():
-            return float(retry_after)
-        return max(0.1, (parsedate_to_datetime(retry_after) - datetime.now(UTC)).total_seconds())
-    except (ValueError, TypeError):
-        return 1.0
-
-
-def _decode(response: aiohttp.ClientResponse, data: bytes) -> Any:
-    """Decode a response body. Responses from proxies and other servers are converted to the API's error format."""
-    if 300 <= response.status < 400:
-        to = response.headers.get("Location", "elsewhere")
-        return {"title": f"{response.url} redirects to {to}", "remedy": "Give the client that URL"}
-    if not data and response.status < 300:
-        return None
-    try:
-        decoded = msgspec.msgpack.decode(data) if response.content_type == MSGPACK else msgspec.json.decode(data)
-    except msgspec.DecodeError:
-        decoded = data[:200].decode(errors="replace")
-    if isinstance(decoded, dict):
-        return decoded
-    if response.status < 300:
-        title = f"{response.url.origin()} is not a Trimaran node"
-        raise api_error(
-            response.status, {"title": title, "detail": str(decoded), "remedy": "Give the client a node's URL"}
-        )
-    return {"detail": str(decoded)}

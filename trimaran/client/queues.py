@@ -29,6 +29,7 @@ from trimaran.client.options import (
     milliseconds,
 )
 from trimaran.client.receiver import Receiver
+from trimaran.client.transport.attempts import Request
 
 T = TypeVar("T")
 LEASE_S = 30.0
@@ -330,12 +331,26 @@ class AsyncQueue(BaseQueue[T], Aliased):
         return await self._post_messages(messages, None)
 
     async def _post_messages(self, messages: Sequence[dict[str, Any]], idempotency_key: str | None) -> list[int]:
-        trace: dict[str, str] = {}
-        if idempotency_key is not None and "traceparent" in messages[0].get("attributes", ()):
-            # A retry has a different span, but must have an identical body. So send the trace context as headers, which
-            # the node copies to the messages.
-            attributes = dict(messages[0]["attributes"])
-            trace = {name: str(attributes.pop(name)) for name in ("traceparent", "tracestate") if name in attributes}
-            messages = [message | {"attributes": attributes} for message in messages]
-        response = await self.post("messages", {"messages": messages}, idempotency_key=idempotency_key, trace=trace)
+        params, trace = _send_params(messages, idempotency_key)
+        response = await self.post("messages", params, idempotency_key=idempotency_key, trace=trace)
         return [item["message_id"] for item in response.document["messages"]]
+
+    def _send_request(self, body: T, idempotency_key: str | None, options: Options) -> Request:
+        """Return the request that `send` would make, for the blocking client."""
+        params, trace = _send_params([self.codec.message(body, options)], idempotency_key)
+        path = f"{self.path}/messages"
+        return self.client.nodes.prepare("POST", path, params, idempotency_key=idempotency_key, trace=trace)
+
+
+def _send_params(
+    messages: Sequence[dict[str, Any]], idempotency_key: str | None
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the body of a send, and its trace context headers."""
+    trace: dict[str, str] = {}
+    if idempotency_key is not None and "traceparent" in messages[0].get("attributes", ()):
+        # A retry has a different span, but must have an identical body. So send the trace context as headers, which
+        # the node copies to the messages.
+        attributes = dict(messages[0]["attributes"])
+        trace = {name: str(attributes.pop(name)) for name in ("traceparent", "tracestate") if name in attributes}
+        messages = [message | {"attributes": attributes} for message in messages]
+    return {"messages": messages}, trace

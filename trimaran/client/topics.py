@@ -13,6 +13,7 @@ from trimaran.client.options import (
     Options,
 )
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.transport.attempts import Request
 
 T = TypeVar("T")
 
@@ -77,12 +78,18 @@ class AsyncTopic(Aliased, Generic[T]):
         Returns:
             The names of the queues that received the message.
         """
-        message = self.codec.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
-        response = await self.client.nodes.request(
-            "POST", f"{self.path}/messages", message, idempotency_key=idempotency_key
-        )
-        return [item["queue"] for item in response.document["messages"][0]["queues"]]
+        request = self._publish_request(body, routing_key, idempotency_key, options)
+        return receiving_queues((await self.client.nodes.perform(request)).document)
 
     async def delete(self) -> None:
         """Delete the topic and its subscriptions. Messages that are already in queues remain."""
         await self.client.nodes.request("DELETE", self.path)
+
+    def _publish_request(self, body: T, routing_key: str, idempotency_key: str | None, options: Options) -> Request:
+        message = self.codec.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
+        return self.client.nodes.prepare("POST", f"{self.path}/messages", message, idempotency_key=idempotency_key)
+
+
+def receiving_queues(document: dict[str, Any]) -> list[str]:
+    """Return the names of the queues in the response to a publish."""
+    return [item["queue"] for item in document["messages"][0]["queues"]]

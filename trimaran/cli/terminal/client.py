@@ -62,7 +62,8 @@ class Client:
     def __init__(self, urls: str) -> None:
         """`urls`: one or more, comma-separated. Raises `UsageError`."""
         # imported late, since aiohttp is slow to load and --help does not need it
-        from trimaran.client.nodes import JSON, Nodes
+        from trimaran.client.nodes import Nodes
+        from trimaran.client.transport.attempts import JSON
 
         if not urls:
             raise UsageError("--url is empty: give at least one, such as http://127.0.0.1:7700")

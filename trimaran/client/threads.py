@@ -1,0 +1,105 @@
+"""Operating-system threads, and waiting for them, in plain processes and under gevent or uWSGI.
+
+gevent replaces threads with greenlets. asyncio keeps the running loop per thread, so a loop in a greenlet would make
+the whole process look asynchronous, which Django's ORM and `asyncio.run` reject. The client therefore always uses a
+real thread, and greenlets wait for it through their hub.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any
+
+
+def is_gevent_active() -> bool:
+    """Whether gevent has patched this process. That can happen at any time, for example after a fork."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and (monkey.is_module_patched("socket") or monkey.is_module_patched("threading"))
+
+
+def unpatched(module: str, name: str) -> Any:
+    """Return a member of the standard library as it was before gevent replaced it."""
+    monkey = sys.modules.get("gevent.monkey")
+    return getattr(import_module(module), name) if monkey is None else monkey.get_original(module, name)
+
+
+thread_id: Callable[[], int] = unpatched("_thread", "get_ident")
+native_lock: Callable[[], threading.Lock] = unpatched("_thread", "allocate_lock")
+"""Creates a lock that blocks all greenlets of the waiting thread, so it must not be held while a greenlet yields."""
+
+
+def start_thread(run: Callable[[], object], name: str) -> bool:
+    """Run a function in a new daemon thread. Returns False if this process cannot have another thread now."""
+    if _is_uwsgi_master():
+        return False
+    try:
+        if is_gevent_active():
+            unpatched("_thread", "start_new_thread")(run, ())
+        else:
+            threading.Thread(target=run, name=name, daemon=True).start()
+    except RuntimeError:  # Python 3.12 starts no threads in `atexit` functions.
+        return False
+    return True
+
+
+def _is_uwsgi_master() -> bool:
+    """Whether uWSGI will fork its workers from this process.
+
+    It forks without telling Python. If another thread is waiting for the GIL at that moment, the worker hangs.
+    """
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "worker_id"):
+        return False
+    return not (uwsgi.worker_id() or uwsgi.mule_id() or getattr(uwsgi, "i_am_the_spooler", bool)())
+
+
+class Event:
+    """Like `threading.Event`, but a greenlet can wait for it while the client's background thread sets it."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiters: dict[Callable[[], object], None] = {}
+
+    def is_set(self) -> bool:
+        """Whether the event is set."""
+        return self._is_set
+
+    def set(self) -> None:
+        """Set the event, and wake all waiters."""
+        self._is_set = True
+        for wake in self._waiters.copy():
+            if self._waiters.pop(wake, False) is None:
+                wake()
+
+    def clear(self) -> None:
+        """Reset the event."""
+        self._is_set = False
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait until the event is set or `timeout` seconds have passed, and return whether it was set."""
+        if self._is_set:
+            return True
+        if is_gevent_active():
+            return self._wait_in_greenlet(timeout)
+        lock = native_lock()
+        lock.acquire()
+        return self._wait(lock.release, lambda: lock.acquire(timeout=-1 if timeout is None else max(0, timeout)))
+
+    def _wait_in_greenlet(self, timeout: float | None) -> bool:
+        loop, event = import_module("gevent").get_hub().loop, import_module("gevent.event").Event()
+        with loop.async_() as watcher:
+            watcher.start(lambda: None)  # A hub without any active watcher raises `LoopExit`.
+            try:
+                return self._wait(lambda: loop.run_callback_threadsafe(event.set), lambda: event.wait(timeout))
+            finally:
+                watcher.stop()
+
+    def _wait(self, wake: Callable[[], object], block: Callable[[], bool]) -> bool:
+        self._waiters[wake] = None
+        try:
+            return self._is_set or block()
+        finally:
+            self._waiters.pop(wake, None)

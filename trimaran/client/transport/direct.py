@@ -1,0 +1,163 @@
+"""A connection in the caller's thread, which saves a blocking send two switches between threads.
+
+It makes only the first attempt of a request. `Nodes` makes all retries, under the same idempotency key.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import ssl
+import time
+import weakref
+from typing import Any
+from urllib.parse import urlsplit
+
+from trimaran.client.background import LOOP
+from trimaran.client.nodes import Nodes
+from trimaran.client.threads import is_gevent_active, native_lock, thread_id
+from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, Request, RetryableError, describe, interpret
+
+IDLE_S = 15.0
+"""An idle connection is replaced after this time, because a firewall may have dropped it silently."""
+HEAD_BYTES_MAX = 64 * 1024
+_PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
+"""A URL without credentials, and without characters that need encoding."""
+
+
+class _UnsupportedResponseError(Exception):
+    """The response is not plain HTTP/1.1 with a Content-Length, so only aiohttp can read it."""
+
+
+class DirectConnection:
+    """One keep-alive HTTP connection to the preferred node, used by one caller at a time."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes, self._lock = nodes, native_lock()
+        self._socket: socket.socket | None = None
+        self._url, self._prefix, self._headers = "", "", ""
+        self._owner: int | None = None
+        """Under gevent, the thread that opened the socket, which no other thread can use."""
+        self._used_s = 0.0
+        self._unsupported = {url for url in nodes.urls if not _PLAIN_URL.fullmatch(url)}
+        """URLs that need aiohttp, because of their form or because of the responses that they gave."""
+
+    def acquire(self) -> bool:
+        """Reserve the connection until `release`. Returns False if the caller must use the background loop instead."""
+        return self._nodes.urls[0] not in self._unsupported and LOOP.can_block and self._lock.acquire(blocking=False)
+
+    def release(self) -> None:
+        """End the reservation."""
+        self._lock.release()
+
+    def close(self) -> None:
+        """Close the socket, unless a request is using it."""
+        if self._lock.acquire(blocking=False):
+            self._disconnect()
+            self._lock.release()
+
+    def request(self, request: Request) -> Any:
+        """Send a request and return the decoded response. Retries and errors are those of `Nodes.request`."""
+        url = self._nodes.urls[0]
+        try:
+            return self._attempt(url, request)
+        except RetryableError as error:
+            failure = error
+        except _UnsupportedResponseError:
+            self._unsupported.add(url)
+            return LOOP.run(self._nodes.perform(request, is_repeat=True)).document
+        return LOOP.run(self._nodes.perform(request, failed=(url, failure))).document
+
+    def _attempt(self, url: str, request: Request) -> Any:
+        connection = self._socket if self._socket is not None and self._is_usable(self._socket, url) else None
+        connection = connection or self._connect(url)
+        data = request.data or b""
+        headers = "".join([f"{name}: {value}\r\n" for name, value in request.headers.items()])
+        head = f"{request.method} {self._prefix}{request.path} HTTP/1.1\r\n{self._headers}{headers}"
+        is_reusable = False
+        try:
+            deadline_s = time.monotonic() + request.timeout_s
+            connection.settimeout(request.timeout_s)
+            try:
+                connection.sendall(f"{head}Content-Length: {len(data)}\r\n\r\n".encode() + data)
+                is_sent = True
+            except (ConnectionError, ssl.SSLEOFError):  # A node rejects an oversized request before it has read it.
+                is_sent = False
+            status, fields, body = _read_response(connection, deadline_s)
+            is_reusable = is_sent and fields.get("connection", "").lower() != "close"
+        except (OSError, EOFError) as error:
+            raise RetryableError(describe(error), is_unknown=True) from error
+        finally:
+            self._used_s = time.monotonic()
+            if not is_reusable:
+                self._disconnect()
+        return interpret(url, request.path, status, fields, body)
+
+    def _is_usable(self, connection: socket.socket, url: str) -> bool:
+        """Whether the open socket leads to `url`, and the node has not closed it."""
+        if url != self._url or self._owner != _owner() or time.monotonic() - self._used_s > IDLE_S:
+            return False
+        try:
+            connection.settimeout(0)
+            connection.recv(1)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return True
+        except OSError:
+            pass
+        return False
+
+    def _connect(self, url: str) -> socket.socket:
+        self._disconnect()
+        parts = urlsplit(url)
+        is_tls, host = parts.scheme == "https", parts.hostname
+        try:
+            connection = socket.create_connection((host, parts.port or (443 if is_tls else 80)), CONNECT_TIMEOUT_S)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if is_tls:
+                connection = self._nodes.tls_context().wrap_socket(connection, server_hostname=host)
+        except (OSError, UnicodeError) as error:
+            raise RetryableError(
+                describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
+            ) from error
+        self._socket, self._url, self._owner = connection, url, _owner()
+        self._prefix = parts.path
+        headers = {"Host": parts.netloc} | self._nodes.headers
+        self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        self._close_socket = weakref.finalize(self, connection.close)
+        self._close_socket.atexit = False
+        return connection
+
+    def _disconnect(self) -> None:
+        if self._socket is not None:
+            self._socket = None
+            self._close_socket()
+
+
+def _owner() -> int | None:
+    return thread_id() if is_gevent_active() else None
+
+
+def _read_response(connection: socket.socket, deadline_s: float) -> tuple[int, dict[str, str], bytes]:
+    """Return a response's status, its headers with lower-case names, and its body."""
+    data = connection.recv(65536)
+    while (end := data.find(b"\r\n\r\n")) < 0:
+        if len(data) > HEAD_BYTES_MAX or not b"HTTP/1.1 ".startswith(data[:9]):
+            raise _UnsupportedResponseError
+        data += _read_more(connection, deadline_s)
+    first, *lines = data[:end].decode("latin-1").split("\r\n")
+    fields = {name.lower(): value.strip() for name, _, value in [line.partition(":") for line in lines]}
+    status, length = first[9:12], fields.get("content-length", "")
+    is_encoded = "transfer-encoding" in fields or "content-encoding" in fields
+    if is_encoded or not (first.startswith("HTTP/1.1 ") and status.isdecimal() and length.isdecimal()):
+        raise _UnsupportedResponseError
+    body = data[end + 4 :]
+    while len(body) < int(length):
+        body += _read_more(connection, deadline_s)
+    return int(status), fields, body[: int(length)]
+
+
+def _read_more(connection: socket.socket, deadline_s: float) -> bytes:
+    connection.settimeout(max(0.001, deadline_s - time.monotonic()))
+    if data := connection.recv(65536):
+        return data
+    raise EOFError
