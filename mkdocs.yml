@@ -62,6 +62,7 @@ nav:
       - operate/install.md
       - operate/deploy.md
       - operate/containers.md
+      - operate/kubernetes.md
       - operate/load-balancers.md
       - operate/tls.md
       - operate/access-keys.md

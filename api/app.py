@@ -39,6 +39,7 @@ from trimaran.api.overview.queue_table import TABLES, QueueTables
 from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
 
 
@@ -116,8 +117,9 @@ class HttpServer:
             self._port = HttpsPort(self._runner.server, self._certificate, **self._tls_timeouts)
             self._certificate_watch = forever(self._certificate.watch())
             return await self._port.listen(host, port, shared=True)
-        site = web.TCPSite(self._runner, host, port, reuse_port=hasattr(socket, "SO_REUSEPORT"), backlog=1024)
-        await site.start()
+        for each in listening_hosts(host):
+            site = web.TCPSite(self._runner, each, port, reuse_port=hasattr(socket, "SO_REUSEPORT"), backlog=1024)
+            await site.start()
         return int(self._runner.addresses[0][1])
 
     async def close(self) -> None:

@@ -35,6 +35,9 @@ ACCEPT_RETRY_S = 0.1
 REDIAL_S = (0.05, 1.0)
 """Initial and maximum delay before redialling. It doubles with each failure."""
 
+ALL_INTERFACES = "*"
+"""As a host to listen on: every interface, with IPv4 and IPv6. 0.0.0.0 and :: each cover only one of the two."""
+
 _log = structlog.get_logger()
 
 
@@ -42,6 +45,17 @@ def split_address(address: str) -> tuple[str, int]:
     """Split "HOST:PORT" into host and port."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
+
+
+def listening_hosts(host: str) -> list[str]:
+    """Return the hosts to bind in order to listen on `host`. `ALL_INTERFACES` has IPv6 only if the kernel does."""
+    if host != ALL_INTERFACES:
+        return [host]
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError:
+        return ["0.0.0.0"]
+    return ["0.0.0.0", "::"]
 
 
 async def dial(connection: Connection, address: str, name: str, tls: Tls | None) -> None:
@@ -118,9 +132,12 @@ class Listener(ABC):
 
         Raises `OSError` if an address cannot be bound.
         """
-        found = await asyncio.get_running_loop().getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
+        loop = asyncio.get_running_loop()
+        found = [
+            info
+            for each in listening_hosts(host)
+            for info in await loop.getaddrinfo(each, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        ]
         for family, _, _, _, address in dict.fromkeys(found):
             listening = socket.socket(family, socket.SOCK_STREAM)
             self._sockets.append(listening)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import structlog
@@ -22,14 +22,16 @@ class Child:
 
     name: str
     argv: tuple[str, ...]
+    descriptors: tuple[int, ...] = ()
+    """The file descriptors that it inherits, besides the standard ones."""
 
 
-async def supervise(children: Sequence[Child], *, stop_s: float) -> int:
+async def supervise(children: Sequence[Child], *, stop_s: float, on_stopping: Callable[[], None] = lambda: None) -> int:
     """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
 
     All children are signalled at the same time, because they order their own shutdown: a shard first hands over
     leadership, then serves the node's gateways until they have finished their requests. A child that takes longer than
-    `stop_s` is killed.
+    `stop_s` is killed. `on_stopping` is called before the children are signalled.
     """
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
@@ -38,9 +40,12 @@ async def supervise(children: Sequence[Child], *, stop_s: float) -> int:
     running: dict[str, asyncio.subprocess.Process] = {}
     try:
         for child in children:
-            running[child.name] = await asyncio.create_subprocess_exec(*child.argv, preexec_fn=_ignore_ctrl_c)
+            running[child.name] = await asyncio.create_subprocess_exec(
+                *child.argv, pass_fds=child.descriptors, preexec_fn=_ignore_ctrl_c
+            )
         code = await _watch(running, stopping)
     finally:
+        on_stopping()
         await asyncio.gather(*(_stop(name, process, stop_s) for name, process in running.items()))
     return code
 

@@ -42,7 +42,7 @@ def test_certs_are_accepted_by_a_node_and_keys_are_private(trimaran: Trimaran, t
     code, output, _ = trimaran("certs", "issue", "n1", "n_2", "--host", "box.example", "--host", "10.0.0.1")
     assert code == 0
     assert "copy trimaran-certs/n1 to that node only" in output
-    assert 'cert = "/etc/trimaran/tls/node.crt"' in output
+    assert 'cert = "/etc/trimaran/node.crt"' in output
     for node in ("n1", "n_2"):
         place = tmp_path / "trimaran-certs" / node
         assert {path.name for path in place.iterdir()} == {"ca.crt", "node.crt", "node.key", "seal.key"}

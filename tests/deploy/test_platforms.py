@@ -78,7 +78,7 @@ def test_node_commands_say_that_they_need_linux(platform, line, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("command", ["bench", "certs"])
+@pytest.mark.parametrize("command", ["bench", "certs", "init"])
 def test_posix_commands_say_that_they_do_not_run_on_windows(command, monkeypatch, capsys):
     monkeypatch.setattr(sys, "platform", "win32")
     assert run([command]) == 2

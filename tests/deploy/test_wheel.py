@@ -49,7 +49,7 @@ async def test_tracing_error_names_the_missing_dependencies(server: Path, tmp_pa
 async def test_client_install_uses_a_node_and_explains_the_server_extra(
     client: Path, server: Path, tmp_path: Path
 ) -> None:
-    for command in ("serve", "local", "bench", "certs", "recover"):
+    for command in ("serve", "local", "bench", "certs", "init", "recover"):
         code, output = await call(client, command)
         assert (code, output.count("\n")) == (2, 1)
         assert "pip install '/path/to/trimaran[server]'" in output

@@ -16,9 +16,10 @@ COMMAND_TIMEOUT_S = 120
 BIN = Path(sys.executable).parent
 
 _SCP = """
-scp() {  # scp -r DIRECTORY root@127.0.0.N:NAME
-    local address=${3%%:*}
-    cp -r "$2" "$SITE/n${address##*.}/root/${3#*:}"
+scp() {  # scp FILE... root@127.0.0.N:/etc/DIRECTORY/
+    local target=${*: -1}
+    local address=${target%%:*}
+    cp "${@:1:$#-1}" "$SITE/n${address##*.}/${target#*/workstation/}"
 }
 """
 
@@ -45,13 +46,11 @@ class Site:
         """Substitute this site's values for those in the manual."""
         replacements = {
             "10.0.0.": "127.0.0.",
-            "0.0.0.0": f"127.0.0.{machine[1:]}",
             ":7700": f":{self.http_port}",
             ":7800": f":{self.raft_port}",
             "/opt/trimaran/bin": str(BIN),
             "/etc/": f"{self.directory / machine}/etc/",
             "/var/": f"{self.directory / machine}/var/",
-            "-o trimaran": f"-o {os.getuid()}",
             **self.placeholders,
         }
         return re.sub("|".join(map(re.escape, replacements)), lambda match: replacements[match[0]], text)
@@ -89,7 +88,7 @@ class Site:
 
     def start(self, name: str, unit: Path) -> None:
         """Do what systemd would: create the unit's state directory, and run its `ExecStart`."""
-        parser = ConfigParser(interpolation=None)
+        parser = ConfigParser(interpolation=None, strict=False)
         parser.read(unit)
         service = parser["Service"]
         data = Path(self.localize(f"/var/lib/{service['StateDirectory']}", name))

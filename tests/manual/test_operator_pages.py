@@ -7,7 +7,6 @@ import base64
 import re
 import shutil
 import ssl
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -46,14 +45,6 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield site
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs systemd-analyze, from the package systemd")
-def test_deploy_page_unit_is_valid_for_systemd(site: Site) -> None:
-    unit = site.write("n1", UNIT, Page("deploy.md").take("systemd", "ini"))
-    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert unit.name not in done.stderr, "unknown keys and invalid values are only warnings"
-
-
 @pytest.mark.processes
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the pages use curl")
 async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -> None:
@@ -66,17 +57,13 @@ async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -
 
 async def deploy(site: Site) -> None:
     page = Page("deploy.md")
-    page.take("Install")
-    site.run(page.take("Create the certificates"))
-    site.run(page.take("Copy the certificates"))
-    site.run(page.take("Copy the certificates"))
-    config, unit = page.take("configuration", "toml"), page.take("systemd", "ini")
-    assert f"`{CONFIG}`" in page.text
-    assert f"`{UNIT}`" in page.text
-    page.take("systemd")
+    assert "deploy/systemd/*.service" in page.take("Install")
+    site.run("# On every node\ninstall -d -m 700 /etc/trimaran")
+    site.run(page.take("copy the nodes' files"))
+    page.take("Start the nodes")
     for name in NODES:
-        site.write(name, CONFIG, config.replace('node = "n1"', f'node = "{name}"'))
-        site.start(name, site.write(name, UNIT, unit))
+        site.write(name, CONFIG, Path(site.localize(CONFIG, name)).read_text())
+        site.start(name, site.write(name, UNIT, (ROOT / "deploy/systemd/trimaran.service").read_text()))
     for node in site.nodes:
 
         async def is_ready(node=node) -> bool:
@@ -87,9 +74,9 @@ async def deploy(site: Site) -> None:
 
     site.placeholders["ID:SECRET"] = created_key(site.run(page.take("admin key")))
     assert site.run(page.take("admin key")).count("voter") == 3
-    application_key = created_key(site.run(page.take("application key")))
+    application_key = created_key(site.run(page.take("Connect an application")))
     site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}
-    assert "first order" in site.run(page.take("Verify"))
+    assert "first order" in site.run(page.take("Connect an application"))
     assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
     assert not page.unused
 
@@ -97,7 +84,6 @@ async def deploy(site: Site) -> None:
 async def renew_certificate(site: Site) -> None:
     page, issued = Page("tls.md"), site.home(WORKSTATION) / "trimaran-certs/n1/node.crt"
     old = issued.read_text()
-    site.run(page.take("Renew"))
     site.run(page.take("Renew"))
     assert issued.read_text() != old
 

@@ -46,6 +46,7 @@ def _version() -> str:
 COMMANDS = {
     "Nodes": {
         "local": ("serve:local", "Run a development cluster on this machine."),
+        "init": ("setup.init:init", "Write the configuration and certificates of a secured cluster."),
         "serve": ("serve:serve", "Run a node."),
         "cluster": ("cluster:cluster", "Show the cluster's status; add, remove, replace and upgrade nodes."),
         "certs": ("setup.certs:certs", "Create TLS certificates for nodes."),

@@ -29,7 +29,7 @@ ELECTION_HEARTBEATS_MIN = 4
 """Minimum election timeout, in heartbeats. With fewer, two lost packets could depose a healthy leader."""
 
 _URL = re.compile(r"https?://[A-Za-z0-9._:\[\]-]+(/[A-Za-z0-9._~/-]*)?", re.ASCII)
-_ANY_HOST = ("0.0.0.0", "::")
+_ANY_HOST = ("*", "0.0.0.0", "::")
 
 
 class ConfigError(Exception):
@@ -52,7 +52,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     node: Annotated[str, _setting("This node's name. It must be one of --peers.")] = "n1"
     data: Annotated[Path, _setting("The node's data directory.")] = Path("trimaran-data")
-    http: Annotated[str, _setting("HOST:PORT to listen on for clients.")] = "127.0.0.1:7700"
+    http: Annotated[
+        str, _setting("HOST:PORT to listen on for clients. The host * means all interfaces, with IPv4 and IPv6.")
+    ] = "127.0.0.1:7700"
     raft: Annotated[
         str,
         # A single node opens no Raft port unless this is set, so that it exposes nothing that it does not need.
@@ -305,6 +307,8 @@ def _check_peers(config: Config, raft: Address | None) -> None:
         if not NODE_NAME.fullmatch(name):
             raise ConfigError(f"--peers {name!r}: use 1 to 32 letters, digits, - and _, starting with a letter")
         address = _address(text)
+        if address.host == "*":
+            raise ConfigError(f"--peers {name}={address}: name the host at which the other nodes reach {name}")
         if address in seen:
             raise ConfigError(f"--peers {seen[address]} and {name} have the same address {address}")
         seen[address] = name

@@ -21,6 +21,7 @@ from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import track_start_times
 from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.errors import NO_SHARD
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
 from trimaran.cluster.runtime.process import (
@@ -34,6 +35,7 @@ from trimaran.cluster.runtime.process import (
 )
 from trimaran.node import without_seal_key
 from trimaran.node.config import Config
+from trimaran.node.notify import report_state
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
 
@@ -99,6 +101,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
         tasks.append(forever(_stop_at_access_key(client, config)))
     if config.gateways > 1:
         tasks.append(forever(report_periodically(client, server.meter)))
+    if gateway.state_descriptor is not None:
+        tasks.append(forever(report_state(gateway.state_descriptor, gateway.number, lambda: _state(client))))
     _log.info("gateway started", http=config.http)
     stopped = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -109,6 +113,18 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
         task.cancel()
     await client.close()
     _log.info("gateway stopped")
+
+
+def _state(client: ClusterClient) -> str | None:
+    """Describe the node's state for `systemctl status`, or return None while its shard does not respond."""
+    status = client.status()
+    shard = status.shards[0]
+    if shard.trouble == NO_SHARD:
+        return None
+    if shard.trouble is not None:
+        return f"not ready: {shard.trouble}"
+    role = "leader" if shard.leader == status.node else f"follower of {shard.leader}"
+    return f"ready: {role}" + (f"; {shard.shortage}" if shard.shortage else "")
 
 
 async def _stop_at_access_key(client: ClusterClient, config: Config) -> None:

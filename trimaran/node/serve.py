@@ -14,6 +14,7 @@ import structlog
 from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
+from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
 from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
 from trimaran.cluster.runtime.process import configure_logging, worker
@@ -21,6 +22,7 @@ from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
 from trimaran.node.config import TLS_FILES, Config
+from trimaran.node.notify import Notifier
 from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_MARGIN_S = 2.0
@@ -42,6 +44,8 @@ class GatewayConfig(msgspec.Struct, frozen=True):
     """Whether the node runs without a seal key. This is decided at start; a file that appears later has no effect."""
     derived_from: bytes = b""
     """The fingerprint of the seal key from which the node derived its certificate, if it did."""
+    state_descriptor: int | None = None
+    """The file descriptor for `notify.report_state`, if systemd expects notifications."""
 
 
 def socket_path(config: Config) -> str:
@@ -108,8 +112,18 @@ def serve(config: Config) -> int:
     _log.info("node starting", http=config.http, data=str(config.data))
     if unsealed:
         _log.warning("no seal key: any program that reaches --raft can pose as a node", remedy=REMEDY)
-    children = _children(config, identity, unsealed, derived_from)
-    return asyncio.run(supervise(children, stop_s=config.request_timeout_ms / 1000 + STOP_MARGIN_S))
+    return asyncio.run(_supervise(config, identity, unsealed, derived_from))
+
+
+async def _supervise(config: Config, identity: Identity, unsealed: bool, derived_from: bytes) -> int:
+    stop_s = config.request_timeout_ms / 1000 + STOP_MARGIN_S
+    address = os.environ.pop("NOTIFY_SOCKET", "")
+    if not address:
+        return await supervise(_children(config, identity, unsealed, derived_from), stop_s=stop_s)
+    notifier = Notifier(address, config.gateways)
+    notifier.start()
+    children = _children(config, identity, unsealed, derived_from, notifier.descriptor)
+    return await supervise(children, stop_s=stop_s, on_stopping=notifier.stopping)
 
 
 def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
@@ -141,16 +155,26 @@ def _check_ports(config: Config) -> None:
 
 def _check_free(flag: str, address: Address) -> None:
     """Raise `OSError` if the address is in use. Gateways bind with SO_REUSEPORT, so they would not notice."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    with socket.socket(family) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(tuple(address))
-        except OSError as error:
-            raise OSError(f"{flag} {address}: cannot listen there: {error.strerror}") from error
+    try:
+        for host in listening_hosts(address.host):
+            for family, _, _, _, resolved in socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM):
+                with socket.socket(family) as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    if family == socket.AF_INET6:
+                        probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                    probe.bind(resolved)
+    except (OSError, UnicodeError) as error:
+        cause = error.strerror if isinstance(error, OSError) else "the host name is invalid"
+        raise OSError(f"{flag} {address}: cannot listen there: {cause}") from error
 
 
-def _children(config: Config, identity: Identity, unsealed: bool = False, derived_from: bytes = b"") -> list[Child]:
+def _children(
+    config: Config,
+    identity: Identity,
+    unsealed: bool = False,
+    derived_from: bytes = b"",
+    state_descriptor: int | None = None,
+) -> list[Child]:
     gateway_socket = socket_path(config)
     shard = ShardConfig(
         parent=os.getpid(),
@@ -175,13 +199,16 @@ def _children(config: Config, identity: Identity, unsealed: bool = False, derive
         auto_finish_upgrade=config.auto_finish_upgrade,
     )
     gateways = [
-        GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed, derived_from)
+        GatewayConfig(
+            os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed, derived_from, state_descriptor
+        )
         for n in range(config.gateways)
     ]
+    inherited = () if state_descriptor is None else (state_descriptor,)
     return [
         Child("shard-0", worker("trimaran.cluster.shard", msgspec.json.encode(shard).decode())),
         *(
-            Child(f"gateway-{g.number}", worker("trimaran.node.gateway", msgspec.json.encode(g).decode()))
+            Child(f"gateway-{g.number}", worker("trimaran.node.gateway", msgspec.json.encode(g).decode()), inherited)
             for g in gateways
         ),
     ]

@@ -16,6 +16,9 @@ DIRECTORY = Path("trimaran-certs")
 _days = validators.Number(gte=1, lte=36_500)
 
 Directory = Annotated[UserPath, Parameter(name=["--dir"], help="The CA's directory.")]
+NodeDays = Annotated[
+    int, Parameter(validator=_days, help="Validity of a node's certificate in days, limited by the CA's.")
+]
 
 certs = App(
     name="certs",
@@ -72,7 +75,7 @@ def issue(
         tuple[str, ...], Parameter(negative="", help="A host name or IP address to drop from the renewed certificate.")
     ] = (),
     directory: Directory = DIRECTORY,
-    days: Annotated[int, Parameter(validator=_days, help="Validity in days, limited by the CA's.")] = 365,
+    days: NodeDays = 365,
     replace: Annotated[bool, Parameter(help="Renew existing certificates.")] = False,
 ) -> int:
     """Issue a key and a certificate for each node, signed by the CA in the directory.
@@ -100,7 +103,7 @@ def issue(
     places = make(directory, list(dict.fromkeys(nodes)), host, days=days, replace=replace, remove_hosts=remove_host)
     hosts = known_hosts(directory)
     for place in places:
-        print_line(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran/tls")
+        print_line(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran")
         print_line(f"    host names for HTTPS: {', '.join(hosts[place.name]) or 'none (add them with --host)'}")
         if seal_key is not None and not same_seal_key(seal_key, place / SEAL_KEY):
             print_stderr(
@@ -113,14 +116,14 @@ def issue(
     print_line(f"""
 Add this to each node's configuration file:
   [tls]
-  ca = "/etc/trimaran/tls/{CA_CERT}"
-  cert = "/etc/trimaran/tls/{NODE_CERT}"
-  key = "/etc/trimaran/tls/{NODE_KEY}\"""")
+  ca = "/etc/trimaran/{CA_CERT}"
+  cert = "/etc/trimaran/{NODE_CERT}"
+  key = "/etc/trimaran/{NODE_KEY}\"""")
     if any(hosts[node] for node in nodes):
         print_line(f"""and, to serve HTTPS to clients that trust {directory / CA_CERT}:
   [https]
-  cert = "/etc/trimaran/tls/{NODE_CERT}"
-  key = "/etc/trimaran/tls/{NODE_KEY}\"""")
+  cert = "/etc/trimaran/{NODE_CERT}"
+  key = "/etc/trimaran/{NODE_KEY}\"""")
     return Exit.DONE
 
 
@@ -133,7 +136,7 @@ def show(
 
     ```
     trimaran certs show
-    trimaran certs show /etc/trimaran/tls/node.crt --json
+    trimaran certs show /etc/trimaran/node.crt --json
     ```
 
     Exit code 1: a certificate has expired.

@@ -9,7 +9,7 @@ from trimaran.cli.terminal.output import UsageError
 
 NEED_LINUX = ("serve", "local", "recover", "bench failover", "bench sqs")
 """Commands that start a node or open its data directory."""
-NOT_ON_WINDOWS = ("bench", "certs")
+NOT_ON_WINDOWS = ("bench", "certs", "init")
 """Commands that need uvloop or POSIX file permissions."""
 
 

@@ -1,0 +1,159 @@
+"""`trimaran init`: writes each node's configuration, certificates and seal key."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import shlex
+from collections.abc import Sequence
+from pathlib import Path, PurePosixPath
+from typing import Annotated
+
+from cyclopts import Parameter, validators
+
+from trimaran.api.input.addresses import NODE_NAME, Address
+from trimaran.cli.setup.certs import DIRECTORY, NodeDays
+from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr
+from trimaran.cluster.raft.membership import MEMBERS_MAX
+from trimaran.node.certificates import CA_CERT, CA_KEY, NODE_DAYS
+from trimaran.node.cluster_files import ClusterPlan, add_node, create_cluster
+
+_HOST_NAME = re.compile(r"(?=.{1,253}$)([a-z0-9_][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9_][a-z0-9_-]{0,62}", re.ASCII)
+"""A DNS name. Its last label is not a number, so that a mistyped IPv4 address does not pass as one."""
+_port = validators.Number(gte=1, lte=65_535)
+
+
+def init(
+    *nodes: Annotated[str, Parameter(help="Every node as NAME=HOST, with a host name, an IPv4 or an IPv6 address.")],
+    add: Annotated[
+        str | None, Parameter(help="Write only this node's files, for a cluster that the other nodes already form.")
+    ] = None,
+    host: Annotated[
+        tuple[str, ...], Parameter(negative="", help="A further name for every certificate, such as a load balancer's.")
+    ] = (),
+    directory: Annotated[UserPath, Parameter(name=["--dir"], help="The directory to write to.")] = DIRECTORY,
+    http_port: Annotated[int, Parameter(validator=_port, help="The nodes' port for clients.")] = 7700,
+    raft_port: Annotated[int, Parameter(validator=_port, help="The nodes' port for each other.")] = 7800,
+    config_dir: Annotated[str, Parameter(help="Where you will put these files on each node.")] = "/etc/trimaran",
+    data: Annotated[str, Parameter(help="The data directory on each node.")] = "/var/lib/trimaran",
+    days: NodeDays = NODE_DAYS,
+    seal_key: Annotated[
+        UserPath | None, Parameter(help="An existing seal key to use, for a cluster that you restore from a backup.")
+    ] = None,
+) -> int:
+    """Write the files of a secured cluster: each node's configuration, certificates and seal key.
+
+    It contacts no machine, and never overwrites a file. To add a node later, list the current members and the new
+    node, and repeat your other options.
+
+    ```
+    trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+    trimaran init n1=a.example n2=b.example n3=2001:db8::3 --host queues.example
+    trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 n4=10.0.0.4 --add n4
+    ```
+    """
+    if http_port == raft_port:
+        raise UsageError(f"--http-port and --raft-port are both {http_port}: give each its own")
+    plan = ClusterPlan(
+        _parse_nodes(nodes),
+        [_parse_host(each) for each in host],
+        http_port,
+        raft_port,
+        _path_on_nodes("--config-dir", config_dir),
+        _path_on_nodes("--data", data),
+    )
+    if add is None:
+        create_cluster(directory, plan, days=days, seal_key=seal_key)
+        _print_first_steps(directory, plan)
+        return Exit.DONE
+    if add not in plan.hosts or len(plan.hosts) == 1:
+        raise UsageError(f"--add {add!r}: list the current members and the new node, each as NAME=HOST")
+    if seal_key is not None:
+        raise UsageError("--seal-key cannot be used with --add: the new node gets the seal key in --dir")
+    add_node(directory, plan, add, days=days)
+    _print_joining_steps(directory, plan, add)
+    return Exit.DONE
+
+
+def _parse_nodes(nodes: Sequence[str]) -> dict[str, str]:
+    """Return each node's host by name. Raises `UsageError`."""
+    hosts: dict[str, str] = {}
+    for text in (part.strip() for each in nodes for part in each.split(",") if part.strip()):
+        name, equals, host = text.partition("=")
+        if not equals:
+            raise UsageError(f"{text!r} is not NAME=HOST, such as n1=10.0.0.1")
+        if not NODE_NAME.fullmatch(name):
+            raise UsageError(f"{name!r}: a node's name has 1 to 32 letters, digits, - and _, a letter or digit first")
+        if name.lower() in map(str.lower, hosts):  # some file systems ignore case
+            raise UsageError(f"the name {name} is given twice: each node needs its own")
+        host = _parse_host(host)
+        if host in hosts.values():
+            raise UsageError(f"{host} is given twice: each node needs its own. For one machine, use trimaran local")
+        hosts[name] = host
+    if not 1 <= len(hosts) <= MEMBERS_MAX:
+        raise UsageError(f"name 1 to {MEMBERS_MAX} nodes: trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3")
+    if len({Address(host, 0).is_loopback for host in hosts.values()}) > 1:
+        raise UsageError("other machines cannot reach a loopback address: give every node an address on the network")
+    return hosts
+
+
+def _parse_host(text: str) -> str:
+    """Return a host name or IP address in the form that certificates use. Raises `UsageError`."""
+    try:
+        address = ipaddress.ip_address(text[1:-1] if text.startswith("[") and text.endswith("]") else text)
+    except ValueError:
+        if _HOST_NAME.fullmatch(name := text.lower().removesuffix(".")):
+            return name
+        raise UsageError(
+            f"{text!r} is neither an IP address nor an ASCII host name. Set ports with --http-port and --raft-port"
+        ) from None
+    if address.is_unspecified or address.is_multicast or "%" in text:
+        raise UsageError(f"{text!r} does not identify a machine: use the address at which the others reach it")
+    return str(address)
+
+
+def _path_on_nodes(flag: str, text: str) -> PurePosixPath:
+    if not text.startswith("/") or not text.isprintable():
+        raise UsageError(f"{flag} {text!r}: use an absolute path on the nodes")
+    return PurePosixPath(text)
+
+
+def _print_copy_steps(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) -> None:
+    target = shlex.quote(f"{plan.config_directory}/")
+    print_line("1. Install Trimaran and its systemd unit (docs/operate/deploy.md), and copy each node's own files:")
+    for node in nodes:
+        machine = str(plan.http(node)).rpartition(":")[0]  # keeps the brackets of an IPv6 address
+        print_line(f"     scp {shlex.quote(str(directory / node))}/* {shlex.quote(f'root@{machine}')}:{target}")
+    print_line(f"2. On {', '.join(nodes)}, as root:")
+    print_line(f"     chown -R trimaran: {target} && systemctl enable --now trimaran")
+
+
+def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
+    nodes = list(plan.hosts)
+    print_line(f"created the files of {', '.join(nodes)} in {directory}")
+    print_line(f"Back up this directory and keep it secret. {directory / CA_KEY} must stay off the nodes.\n")
+    _print_copy_steps(directory, plan, nodes)
+    first = plan.http(nodes[0])
+    local = first if first.is_loopback else Address("localhost", first.port)
+    ca = shlex.quote(str(plan.config_directory / CA_CERT))
+    print_line(f"3. When all nodes run, create the first admin key on {nodes[0]}:")
+    print_line(f"     trimaran keys create --role admin --url {shlex.quote(f'https://{local}')} --ca {ca}")
+    print_line("4. Use the cluster from here, with that key:")
+    print_line(f"     export TRIMARAN_URL={shlex.quote(','.join(f'https://{plan.http(node)}' for node in nodes))}")
+    print_line(f"     export TRIMARAN_CA={shlex.quote(str((directory / CA_CERT).absolute()))} TRIMARAN_KEY=ID:SECRET")
+    print_line("     trimaran cluster\n")
+    print_line("To add a node later, repeat this command with one more NAME=HOST, and with --add NAME.")
+    if len(nodes) < 3:
+        print_stderr("trimaran: this cluster stops when any node fails: three nodes tolerate one failure")
+    elif len(nodes) % 2 == 0:
+        print_stderr(f"trimaran: {len(nodes)} nodes tolerate no more failures than {len(nodes) - 1}")
+
+
+def _print_joining_steps(directory: Path, plan: ClusterPlan, node: str) -> None:
+    print_line(f"created the files of {node} in {directory / node}\n")
+    _print_copy_steps(directory, plan, [node])
+    print_line("3. Make it a member, with an admin key:")
+    print_line(f"     trimaran cluster add {node} {shlex.quote(str(plan.raft(node)))}")
+    print_line("4. Add this line under [peers] on the other nodes, which need no restart:")
+    print_line(f'     {node} = "{plan.raft(node)}"')

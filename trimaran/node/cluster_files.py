@@ -1,0 +1,117 @@
+"""Writes everything that the nodes of a secured cluster need: `trimaran.node.certificates`, plus NODE/trimaran.toml."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+from trimaran.api.access.sealing import SEAL_KEY
+from trimaran.api.input.addresses import Address
+from trimaran.cluster.network.sockets import ALL_INTERFACES
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, find_seal_key, issue, known_hosts
+from trimaran.node.errors import CertificateError
+from trimaran.storage.base.private_files import write_atomically
+
+CONFIG_FILE = "trimaran.toml"
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterPlan:
+    """The nodes of a cluster, and the settings that they share. The paths are those on the nodes."""
+
+    hosts: Mapping[str, str]
+    """Each node's host name or IP address, by node name."""
+    shared_hosts: Sequence[str]
+    """Further names for every certificate, such as a load balancer's."""
+    http_port: int
+    raft_port: int
+    config_directory: PurePosixPath
+    data: PurePosixPath
+
+    def http(self, node: str) -> Address:
+        """The address at which clients reach a node."""
+        return Address(self.hosts[node], self.http_port)
+
+    def raft(self, node: str) -> Address:
+        """The address at which the other nodes reach a node."""
+        return Address(self.hosts[node], self.raft_port)
+
+
+def create_cluster(directory: Path, plan: ClusterPlan, *, days: int, seal_key: Path | None = None) -> None:
+    """Create a CA and all nodes' files in a new or empty directory. Raises `CertificateError`."""
+    try:
+        is_used = os.path.lexists(directory) and any(directory.iterdir())
+    except OSError as error:
+        raise CertificateError(f"{directory} cannot be used: {error.strerror}; choose another --dir") from error
+    if is_used:
+        raise CertificateError(
+            f"{directory} is not empty, and nothing was changed: choose another --dir for a new cluster, or add a node "
+            "to this one with --add"
+        )
+    create_ca(directory, seal_key=seal_key)
+    for node in plan.hosts:
+        _write_node(directory, plan, node, days)
+
+
+def add_node(directory: Path, plan: ClusterPlan, node: str, *, days: int) -> None:
+    """Write the files of a new node, with the CA and the seal key in `directory`. Raises `CertificateError`."""
+    if find_seal_key(directory) is None:
+        raise CertificateError(
+            f"{directory} holds no {SEAL_KEY}: set --dir to the directory that was created for this cluster"
+        )
+    if os.path.lexists(directory / node) or node in known_hosts(directory):
+        raise CertificateError(
+            f"{directory} already has a node {node}, and nothing was changed: a new node needs a new name. To renew "
+            f"its certificate, run trimaran certs issue {node} --replace"
+        )
+    _write_node(directory, plan, node, days)
+
+
+def _write_node(directory: Path, plan: ClusterPlan, node: str, days: int) -> None:
+    # The first access key can only be created through `localhost`.
+    (place,) = issue(directory, [node], [plan.hosts[node], *plan.shared_hosts, "localhost"], days=days)
+    try:
+        write_atomically(place / CONFIG_FILE, configuration(plan, node).encode(), replace=False)
+    except OSError as error:
+        raise CertificateError(f"{place / CONFIG_FILE} cannot be written: {error.strerror}") from error
+
+
+def configuration(plan: ClusterPlan, node: str) -> str:
+    """Return a node's configuration file.
+
+    A node listens on all interfaces, because its address may be translated by NAT, or be a name that the node's own
+    /etc/hosts maps to loopback. Only nodes on loopback addresses, which share a machine, listen on just their own.
+    """
+    host = plan.hosts[node] if plan.http(node).is_loopback else ALL_INTERFACES
+    ca, cert, key, seal_key = (
+        _quoted(plan.config_directory / name) for name in (CA_CERT, NODE_CERT, NODE_KEY, SEAL_KEY)
+    )
+    peers = "\n".join(f'{name} = "{plan.raft(name)}"' for name in plan.hosts)
+    return f"""\
+# `trimaran serve --help` lists all settings. Add further ones above [peers].
+node = "{node}"
+data = {_quoted(plan.data)}
+http = "{Address(host, plan.http_port)}"
+raft = "{Address(host, plan.raft_port)}"
+seal_key = {seal_key}
+
+[peers]
+{peers}
+
+[tls]  # between nodes
+ca = {ca}
+cert = {cert}
+key = {key}
+
+[https]  # for clients
+cert = {cert}
+key = {key}
+"""
+
+
+def _quoted(path: PurePosixPath) -> str:
+    """Return a TOML string. JSON's escapes are valid there, except for surrogate pairs."""
+    return json.dumps(str(path), ensure_ascii=False)
