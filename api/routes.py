@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.api.access.rights import Right
-from trimaran.api.admin import health, metrics, upgrade
+from trimaran.api.admin import backup, health, metrics, upgrade
 from trimaran.api.aws import endpoint
 from trimaran.api.native import (
     access_keys,
@@ -49,6 +49,7 @@ ROUTES: tuple[Route, ...] = (
     *cluster.ROUTES,
     *members.ROUTES,
     *upgrade.ROUTES,
+    *backup.ROUTES,
     *access_keys.ROUTES,
     *simple.ROUTES,
     *health.ROUTES,

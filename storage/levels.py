@@ -18,6 +18,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         a `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)
         the time of the upgrade, and the key that signs SNS notifications (`storage.operations.aws`)
         conditional changes of a topic's labels
+        the queue setting `paused`; records of backups, and the pause after a restore (`storage.rules.backup`)
 """
 
 from __future__ import annotations

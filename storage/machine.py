@@ -32,6 +32,7 @@ import msgspec
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.aws import CreateSigningKey
+from trimaran.storage.operations.backup import ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
     AnyOperation,
@@ -46,15 +47,14 @@ from trimaran.storage.operations.entry import (
     is_query,
 )
 from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.levels import AdoptMigration, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
-from trimaran.storage.operations.migration import AdoptMigration
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
-from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Refused
+from trimaran.storage.operations.refusals import CLUSTER_PAUSED, MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Refused
 from trimaran.storage.operations.registrations import RegistrationOperation
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send
@@ -64,6 +64,7 @@ from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.rules import (
     access_keys,
+    backup,
     idempotency,
     messages,
     queues,
@@ -73,7 +74,6 @@ from trimaran.storage.rules import (
     schedules,
     topics,
 )
-from trimaran.storage.rules.aws import create_signing_key
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
@@ -172,6 +172,8 @@ def _has_effect(outcome: Outcome) -> bool:
 def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> Outcome:
     if is_query(operation) or not operation.is_valid:
         return Refused(MALFORMED)
+    if work.is_paused and type(operation) in backup.PAUSED_OPERATIONS:
+        return Refused(CLUSTER_PAUSED)
     match operation:
         case Send():
             return send(work, operation, bodies)
@@ -196,9 +198,11 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
         case RaiseLevel():
             return raise_level(work, operation)
         case CreateSigningKey():
-            return create_signing_key(work, operation)
+            return topics.create_signing_key(work, operation)
         case AdoptMigration():
             return adopt_migration(work, operation)
+        case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
+            return backup.apply(work, operation)
         case Forget():
             return Refused(MALFORMED)  # `Forget` needs a session
         case _:

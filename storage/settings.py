@@ -148,6 +148,8 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     explain failures are recorded, and they are kept for a day after a message that ended without an ack.
     delete_unused_after_ms: delete the queue and its messages after this long without a send, a receive, or a leased or
     delayed message. With 0, the queue is never deleted.
+    paused: deliver no messages. Sends, acks and retention are not affected. Replacing all settings with PUT does not
+    end a pause.
     """
 
     fifo: bool = False
@@ -179,6 +181,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     tags: dict[str, str] = {}
     sqs: dict[str, str] = {}
     delete_unused_after_ms: int = 0
+    paused: bool = False
 
     @property
     def groups(self) -> bool:
@@ -198,7 +201,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     @property
     def delivers_immediately(self) -> bool:
         """Whether a message without options can go to any waiting consumer as soon as it is sent."""
-        return not (self.delay_ms or self.groups or self.limits_leases or self.rate is not None)
+        return not (self.delay_ms or self.groups or self.limits_leases or self.rate is not None or self.paused)
 
     @property
     def limits_leases(self) -> bool:

@@ -17,9 +17,10 @@ from trimaran.api.access.request_rates import Excess, Throttle
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
 from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
+from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.entry import AnyOperation, Forget, Keyed, Operation
 from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
     Browse,
@@ -30,7 +31,6 @@ from trimaran.storage.operations.messages import (
     GetHistory,
     GetMessage,
 )
-from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, ListQueues, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
@@ -220,6 +220,10 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
         case CreateAccessKey() | RevokeAccessKey() | ListAccessKeys() | PutQuota() | DeleteQuota() | ListQuotas():
             yield Need(Right.ADMINISTER)
         case RaiseLevel() | AdoptMigration() | FindIdempotencyKey():
+            yield Need(Right.ADMINISTER)
+        case GetBackupStatus():
+            yield Need(Right.LOOK)
+        case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
             yield Need(Right.ADMINISTER)
         case CreateSigningKey() | GetAwsState():  # submitted only by gateways themselves
             yield Need(Right.ADMINISTER)

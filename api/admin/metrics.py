@@ -97,6 +97,16 @@ class Scrape:
         yield from self._scrub()
         yield from self._queues()
         yield from self._stuck()
+        yield from self._backup()
+
+    def _backup(self) -> Iterator[Metric]:
+        taken = _family("trimaran_backup_seconds", "Unix time of the newest backup. Absent if none was reported.")
+        interval = _family("trimaran_backup_interval_seconds", "Interval of the backups. Absent if none are scheduled.")
+        if (backup := self.problems.backup_status.backup) is not None:
+            taken.add_metric([], backup.at_ms / 1000)
+            if backup.every_ms:
+                interval.add_metric([], backup.every_ms / 1000)
+        yield from (taken, interval)
 
     def _cluster(self) -> Iterator[Metric]:
         shard = self.status.shards[0]

@@ -228,6 +228,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Not all members are ready",
         "Start these nodes on the new release, or remove one that is gone for good. See: trimaran cluster upgrade.",
     ),
+    refusals.CLUSTER_PAUSED: (
+        503,
+        "The cluster is paused after a restore",
+        "An admin can resume it with: trimaran cluster resume.",
+    ),
     REPLICA_DAMAGED: (503, "This node's replica is damaged", "Use another node. This one repairs itself if it can."),
     STORE_FULL: (
         507,

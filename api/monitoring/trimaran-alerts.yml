@@ -76,6 +76,14 @@ groups:
       summary: "A node's store is damaged or the replicas differ, and repair has not finished"
       action: "Run trimaran scrub to see the damage and the state of the repair"
       runbook: "docs/operate/runbooks.md#trimarandamaged"
+  - alert: TrimaranBackupOverdue
+    expr: time() - max by (job) (trimaran_backup_seconds) > 3 * max by (job) (trimaran_backup_interval_seconds)
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The last backup is {{ $value | humanizeDuration }} old"
+      action: "Check the log of trimaran backup run, and start it again"
+      runbook: "docs/operate/runbooks.md#trimaranbackupoverdue"
   - alert: TrimaranNotScrubbed
     expr: >
       max_over_time(trimaran_scrub_ended_seconds[3d]) < time() - 3 * 86400

@@ -28,6 +28,7 @@ from trimaran.storage.operations.queues import (
     PutQueue,
     QueueInfo,
     QueuePut,
+    QueuePutWhilePaused,
 )
 from trimaran.storage.operations.refusals import SETTINGS_CHANGED, Refused
 from trimaran.storage.settings import QueueSettings, contradiction, malformed
@@ -132,7 +133,7 @@ CHANGE_TRIES_MAX = 10
 
 
 async def put_queue(request: web.Request) -> web.Response:
-    """Create a queue, or replace its settings. With `If-None-Match: *`, only create it."""
+    """Create a queue, or replace its settings. With `If-None-Match: *`, only create it. A paused queue stays paused."""
     name, settings = queue_name(request), await read(request, QueueSettings)
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
@@ -145,6 +146,22 @@ async def change_queue(request: web.Request) -> web.Response:
     name, change = queue_name(request), await read(request, SettingsChange)
     given = _given(change)
     expected = _given(given.pop("instead_of", SomeSettings()))
+    return await _change_settings(request, name, given, expected)
+
+
+async def pause_queue(request: web.Request) -> web.Response:
+    """Pause a queue: it delivers no messages until it is resumed. Sends, acks and retention are not affected."""
+    return await _change_settings(request, queue_name(request), {"paused": True}, {})
+
+
+async def resume_queue(request: web.Request) -> web.Response:
+    """Resume a paused queue."""
+    return await _change_settings(request, queue_name(request), {"paused": False}, {})
+
+
+async def _change_settings(
+    request: web.Request, name: str, given: dict[str, Any], expected: dict[str, Any]
+) -> web.Response:
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
@@ -182,11 +199,15 @@ def check_settings(name: str, settings: QueueSettings) -> None:
 
 
 def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
-    out = QueuePutOut(name, _settings(settings), outcome.changed)
+    out, warnings = QueuePutOut(name, _settings(settings), outcome.changed), []
     if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"
-        out.warnings = [f"dead_letter_queue: {stays}"]
+        warnings.append(f"dead_letter_queue: {stays}")
+    if isinstance(outcome, QueuePutWhilePaused):
+        out.settings["paused"] = True
+        warnings.append(f"paused: the queue stays paused until POST /v1/queues/{name}/resume")
+    out.warnings = warnings or UNSET
     return out
 
 
@@ -263,5 +284,7 @@ ROUTES = (
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, [KEY]),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
+    Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
+    Route("POST", "/v1/queues/{queue}/resume", resume_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
     Route("POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY, _LAST_ID]),
 )

@@ -220,6 +220,8 @@ EXAMPLES: tuple[Example, ...] = (
             "stale": ["$.nacks[0].receipts[0]"],
         },
     ),
+    Example("POST /v1/queues/orders/pause"),
+    Example("POST /v1/queues/orders/resume"),
     Example("POST /v1/queues/orders/purge", response={"purged": 1}),
     Example("DELETE /v1/queues/orders", None, 204),
     # --- dead letters -------------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, 
 from trimaran.api.overview.queue_table import Queues, QueueTables
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 
 PAGE = 50
@@ -56,8 +57,9 @@ class FlowRecorder:
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
         combined = (0, 0, 0, 0)
+        skipped_ids = await self._skipped_ids()
         async for series, queue in self._queues():
-            totals[series] = came, went = _totals(queue)
+            totals[series] = came, went = _totals(queue, skipped_ids)
             came_before, went_before = (before or {}).get(series, (0, 0))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
@@ -68,6 +70,11 @@ class FlowRecorder:
         self._totals, self._last_s = totals, monotonic_s
         if before is not None:
             await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: combined})
+
+    async def _skipped_ids(self) -> int:
+        """Return the number of message ids that restores have skipped in every queue."""
+        status = (await self._client.read_local(GetBackupStatus(), timeout_ms=1000 * STEP_S)).outcome
+        return status.restore.first_id - 1 if isinstance(status, BackupStatus) and status.restore else 0
 
     async def _queues(self) -> AsyncIterator[tuple[int, QueueInfo]]:
         after, queues = "", Queues()
@@ -86,8 +93,9 @@ class FlowRecorder:
             await asyncio.sleep(PAUSE_S)
 
 
-def _totals(queue: QueueInfo) -> tuple[int, int]:
+def _totals(queue: QueueInfo, skipped_ids: int) -> tuple[int, int]:
     """Return a queue's total inflow and outflow. Purged messages are excluded, since they do not reflect its drain
     rate.
     """
-    return queue.last_id, queue.last_id - queue.ready - queue.leased - queue.delayed - queue.counts.purged
+    arrived = queue.last_id - skipped_ids
+    return arrived, arrived - queue.ready - queue.leased - queue.delayed - queue.counts.purged

@@ -24,12 +24,14 @@ from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
+from trimaran.api.overview.backups import backup_problems, read_backup_status
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
+from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import MINUTE_MS
 
@@ -175,6 +177,8 @@ def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
     """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
     settings, change = queue.settings, f"trimaran queues set {queue.queue}"
     explain = f"trimaran message list {queue.queue}"
+    if settings.paused:
+        return "it is paused", "Resume it when its consumers may continue.", f"trimaran queues resume {queue.queue}"
     if 0 < settings.concurrency_max <= queue.leased:
         cause = f"its concurrency_max of {settings.concurrency_max:,} is reached"
         return cause, "Raise the limit, or process messages faster.", f"{change} concurrency_max=…"
@@ -219,7 +223,7 @@ class Problems:
         self.worst: list[Finding] = []
         self.counts: Counter[tuple[str, Severity]] = Counter()
         """The number of problems by code and severity."""
-        self.queues, self.stuck = Queues(), StuckWork()
+        self.queues, self.stuck, self.backup_status = Queues(), StuckWork(), BackupStatus()
         """The data that the findings are based on. The metrics export parts of it."""
         self.add(found)
 
@@ -248,10 +252,11 @@ async def find_problems(request: web.Request) -> Problems:
     try:
         queues = await visible_queues(request)
         stuck = await visible_stuck_work(request, now_ms)
+        backup_status = await read_backup_status(request)
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
-    problems = Problems(request.config_dict[CLIENT].problems())
-    problems.queues, problems.stuck = queues, stuck
+    problems = Problems([*request.config_dict[CLIENT].problems(), *backup_problems(backup_status, now_ms)])
+    problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
     found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)
     async for batch in in_batches(chain(found, stuck.findings())):
         problems.add(batch)

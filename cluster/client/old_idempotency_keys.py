@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
+from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
 
 Digests = tuple[bytes, bytes]
 """The name of an idempotency record, and the fingerprint of its request."""

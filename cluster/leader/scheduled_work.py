@@ -24,6 +24,7 @@ from trimaran.storage.operations.settle import Nack
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.queries import redrive
 from trimaran.storage.queries.shard import next_timer_ms
+from trimaran.storage.work.backup import is_cluster_paused
 
 _LINE = "redrives"
 """The line in which the search for the next redrive step waits for its turn (`cluster.leader.matching`)."""
@@ -68,7 +69,7 @@ class ScheduledWork:
 
     def start_searches(self, now_ms: int) -> None:
         """Start the searches for messages to index and to redrive, if they are due."""
-        if now_ms < self.next_ms():
+        if now_ms < self.next_ms() or is_cluster_paused(self._state):
             return
         self._indexing.start_search()
         due_ms = None if self._redriving else redrive.next_step_ms(self._state)
@@ -88,6 +89,8 @@ class ScheduledWork:
         if now_ms < self.next_ms():
             return []
         self._next_ms = None
+        if is_cluster_paused(self._state):
+            return []
         items = [encode_item(0, 0, nack) for nack in self._nacks]
         self._nacks.clear()
         due_ms = None if self._running_timers else next_timer_ms(self._state)
@@ -108,6 +111,8 @@ class ScheduledWork:
         return self._next_ms
 
     def _find_next_ms(self) -> float:
+        if is_cluster_paused(self._state):
+            return inf
         dues_ms = (
             None if self._running_timers else next_timer_ms(self._state),
             None if self._redriving else redrive.next_step_ms(self._state),

@@ -26,7 +26,7 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import KEY_WINDOW_MS
 from trimaran.storage.lookup import find_migration
-from trimaran.storage.operations.migration import AdoptMigration
+from trimaran.storage.operations.levels import AdoptMigration
 
 WAIT_S = 5.0
 """How long the first leader waits for the other members to start before it decides without them."""

@@ -26,6 +26,7 @@ _CHANGE = {
     "times": 1,
     "node": "n1",
 }
+_BACKUP = {"last_backup": "2030-01-31T08:00:00.000Z", "every_ms": 900_000, "restored_to": None, "paused": False}
 _ADDRESS, _NEW_ADDRESS = {"address": "10.0.0.4:7800"}, {"address": "10.0.0.5:7800"}
 
 OPERATOR_EXAMPLES = (
@@ -41,6 +42,9 @@ OPERATOR_EXAMPLES = (
     Example("DELETE /v1/cluster/members/n4", response={"name": "n4"}),
     Example("PUT /v1/cluster/level", {"level": 8}, response={"level": 8}),
     Example("POST /v1/cluster/resync", {"source": "n1"}, 202, {"source": "n1", "nodes": ["n2", "n3"]}),
+    Example("GET /v1/cluster/backup", response=_BACKUP),
+    Example("DELETE /v1/cluster/backup", status=204),
+    Example("POST /v1/cluster/resume", status=204),
     Example("POST /v1/keys", _NEW_KEY, 201, {**_KEY, "secret": "example-secret"}),
     Example("GET /v1/keys", response={"keys": [_KEY]}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),

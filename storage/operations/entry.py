@@ -33,11 +33,17 @@ import msgspec
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
 from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
+from trimaran.storage.operations.backup import BackupOperation, BackupStatus, GetBackupStatus
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
+from trimaran.storage.operations.levels import (
+    AdoptMigration,
+    CurrentLevel,
+    FindIdempotencyKey,
+    IdempotencyKeyFound,
+    RaiseLevel,
+)
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
-from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
@@ -115,6 +121,7 @@ Change = (
     | RaiseLevel
     | AdoptMigration
     | CreateSigningKey
+    | BackupOperation
 )
 
 
@@ -134,6 +141,7 @@ Query = (
     | StuckQuery
     | FindIdempotencyKey
     | GetAwsState
+    | GetBackupStatus
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -171,6 +179,7 @@ Outcome = (
     | CurrentLevel
     | IdempotencyKeyFound
     | AwsState
+    | BackupStatus
 )
 
 Operation = Returns[Outcome]

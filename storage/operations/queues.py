@@ -21,7 +21,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=operation_tag):
     only_new: bool = False
     """Refuse if the queue exists."""
     instead_of: QueueSettings | None = None
-    """Compare-and-set: refuse unless the queue exists with exactly these settings."""
+    """Compare-and-set: refuse unless the queue exists with exactly these settings. Only this form ends a pause."""
     pause: bool = False
     """Refuse to create the queue while its name is reserved by a `DeleteQueue` with `pause`."""
     owner: str = ""
@@ -94,6 +94,10 @@ class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Whether its dead-letter queue is configured but does not exist yet."""
 
 
+class QueuePutWhilePaused(QueuePut, frozen=True, tag=outcome_tag):
+    """The queue now has the requested settings, except that it is still paused. From level 8."""
+
+
 class Purged(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """`count` messages were deleted."""
 
@@ -134,4 +138,4 @@ class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
 QueueOperation = PutQueue | DeleteQueue | PurgeQueue
 QueueQuery = GetQueue | ListQueues
-QueueOutcome = QueuePut | Purged | QueueInfo | QueueList
+QueueOutcome = QueuePut | QueuePutWhilePaused | Purged | QueueInfo | QueueList

@@ -10,9 +10,9 @@ from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
+from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.entry import Keyed, Operation
-from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
+from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.redrive import RetryDeadLetter
@@ -44,12 +44,14 @@ def level_of(operation: Operation) -> int:
             return 8
         case CreateSigningKey() | GetAwsState():
             return 8
+        case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster() | GetBackupStatus():
+            return 8
         case PutTopic() if operation.expected_labels:
             return 8
         case Publish() if operation.external_ids:
             return 8
         case PutQueue() if any(
-            each and each.delete_unused_after_ms for each in (operation.settings, operation.instead_of)
+            each and (each.delete_unused_after_ms or each.paused) for each in (operation.settings, operation.instead_of)
         ):
             return 8
         case _:

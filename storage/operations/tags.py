@@ -79,6 +79,11 @@ OPERATION_TAGS = {
     "FindStuckMessages": 115,
     "FindFailingSchedules": 116,
     "RetryDeadLetter": 117,
+    "RecordBackup": 120,
+    "ForgetBackups": 121,
+    "MarkRestored": 122,
+    "ResumeCluster": 123,
+    "GetBackupStatus": 124,
 }
 
 OUTCOME_TAGS = {
@@ -128,6 +133,8 @@ OUTCOME_TAGS = {
     "StuckMessages": 115,
     "FailingSchedules": 116,
     "Retried": 117,
+    "BackupStatus": 124,
+    "QueuePutWhilePaused": 125,
 }
 
 

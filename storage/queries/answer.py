@@ -5,9 +5,10 @@ from __future__ import annotations
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import AccessKeyQuery
 from trimaran.storage.operations.aws import GetAwsState
+from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Outcome, Query
+from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.messages import MessageQuery
-from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
@@ -29,6 +30,7 @@ from trimaran.storage.queries import (
 )
 from trimaran.storage.queries.aws import aws_state
 from trimaran.storage.queries.shard import stored_fingerprint
+from trimaran.storage.work.backup import find_last_backup, find_restore
 
 
 def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
@@ -39,6 +41,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):
         return aws_state(state), b""
+    if isinstance(query, GetBackupStatus):
+        return BackupStatus(find_last_backup(state), find_restore(state)), b""
     if isinstance(query, FindIdempotencyKey):
         return IdempotencyKeyFound(stored_fingerprint(state, query.key)), b""
     return _answer(state, query), b""

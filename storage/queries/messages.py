@@ -135,6 +135,8 @@ def _reasons(
     now_ms, settings = clock_ms(state), queue.settings
     if segment.due_ms:
         yield Reason("delayed", segment.due_ms)
+    if settings.paused:
+        yield Reason("paused", 0)
     waiting = filter_indexes.count_pending_indexes(state, queue, chunk_id)
     if waiting:
         yield Reason(

@@ -61,7 +61,7 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
     estimate is positive, so that the receive is logged and creates or refreshes the index.
     """
     queue = find_queue(state, name)
-    if queue is None:
+    if queue is None or queue.settings.paused:
         return Receivable(0)
     settings, changes_ms = queue.settings, 0
     if receive is None or not receive.filter:

@@ -28,6 +28,7 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.records import Placed, Routed, Topic
 from trimaran.storage.roles import matcher
+from trimaran.storage.work.backup import skipped_ids
 
 TopicQuery = GetTopic | ListTopics | ListSubscriptions | PreviewPublish | GetRoutes
 
@@ -43,7 +44,7 @@ def answer(state: State, query: TopicQuery) -> Outcome:
         return Refused(TOPIC_NOT_FOUND)
     match query:
         case GetTopic():
-            return _info(topic)
+            return _info(state, topic)
         case ListSubscriptions():
             if not 0 < query.limit <= BATCH_MESSAGES_MAX:
                 return Refused(MALFORMED)
@@ -54,8 +55,9 @@ def answer(state: State, query: TopicQuery) -> Outcome:
             return _routes(state, topic, query.message_id)
 
 
-def _info(topic: Topic) -> TopicInfo:
-    return TopicInfo(topic.name, topic.fifo, topic.created_ms, topic.subscriptions, topic.next_id - 1, topic.labels)
+def _info(state: State, topic: Topic) -> TopicInfo:
+    published = topic.next_id - 1 - skipped_ids(state)
+    return TopicInfo(topic.name, topic.fifo, topic.created_ms, topic.subscriptions, published, topic.labels)
 
 
 def _topics(state: State, query: ListTopics) -> TopicList:
@@ -69,7 +71,7 @@ def _topics(state: State, query: ListTopics) -> TopicList:
         bytes_left -= len(record)
         if len(found) >= query.limit or (found and bytes_left < 0):
             break
-        found.append(_info(records.decode_topic(record)))
+        found.append(_info(state, records.decode_topic(record)))
     return TopicList(found)
 
 

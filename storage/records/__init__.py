@@ -53,6 +53,8 @@ types may not, because stores of older releases are decoded with them.
     M                    -          the cluster membership, owned by the Raft engine (`cluster.raft.membership`)
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
+    Vb                   LastBackup the newest restore point that a backup process has reported
+    Vr                   Restore    present only in a cluster that was restored from a backup
     W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications
 
@@ -122,6 +124,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.records.backup import LastBackup, Restore, decode_last_backup, decode_restore
 from trimaran.storage.records.clients import (
     AccessKey,
     AccessSummary,
@@ -221,6 +224,7 @@ __all__ = [
     "Group",
     "History",
     "IdempotencyRecord",
+    "LastBackup",
     "Lifetime",
     "Migration",
     "Moved",
@@ -233,6 +237,7 @@ __all__ = [
     "Redrive",
     "RedriveFilter",
     "Registration",
+    "Restore",
     "RetentionStart",
     "Routed",
     "Routes",
@@ -254,6 +259,7 @@ __all__ = [
     "decode_group",
     "decode_history",
     "decode_idempotency_record",
+    "decode_last_backup",
     "decode_lifetime",
     "decode_migration",
     "decode_note",
@@ -263,6 +269,7 @@ __all__ = [
     "decode_quotas",
     "decode_redrive",
     "decode_registration",
+    "decode_restore",
     "decode_routes",
     "decode_schedule",
     "decode_session",

@@ -77,6 +77,13 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     return Done()
 
 
+def remove_all_keys(work: UnitOfWork) -> None:
+    """Delete every access key, so that the cluster needs none."""
+    for key in [key for key, _ in work.state.scan(keys.ACCESS) if key != keys.ACCESS]:
+        work.state.delete(key)
+    _put(work, AccessSummary(0, 0, work.index))
+
+
 def touch(work: UnitOfWork) -> None:
     """Make gateways refetch the access keys, and the quotas that are returned with them."""
     _put(work, msgspec.structs.replace(_access(work), changed_index=work.index))

@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from trimaran.storage import keys
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueueOperation, QueuePut
+from trimaran.storage.operations.queues import (
+    DeleteQueue,
+    Purged,
+    PurgeQueue,
+    PutQueue,
+    QueueOperation,
+    QueuePut,
+    QueuePutWhilePaused,
+)
 from trimaran.storage.operations.refusals import (
     DEAD_LETTER_DENIED,
     DEAD_LETTER_KIND,
@@ -26,7 +36,7 @@ from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.redrive import queue_emptied
 from trimaran.storage.work import activity, usage
-from trimaran.storage.work.numbers import queue_number
+from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -55,6 +65,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
             return Refused(QUEUE_NOT_FOUND)
         if queue.settings != operation.instead_of:
             return Refused(SETTINGS_CHANGED)
+    elif queue is not None and queue.settings.paused and not settings.paused:
+        return _put_while_paused(work, operation)
     dead_letters = None if settings.dead_letter_queue is None else work.queue(settings.dead_letter_queue)
     stay = settings.dead_letter_queue is not None and dead_letters is None
     if queue is not None and queue.settings == settings:
@@ -78,7 +90,10 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         if refused is not None:
             return refused
         work.shard.queues += 1
-        queue = Queue(name, queue_number(work), settings, work.now_ms, history_from_id=1, owner=operation.owner)
+        first_id = first_message_id(work)
+        queue = Queue(
+            name, queue_number(work), settings, work.now_ms, first_id, history_from_id=first_id, owner=operation.owner
+        )
         work.add_queue(queue)
         activity.start(work, queue, is_new=True)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
@@ -100,6 +115,13 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     if work.has_groups(queue.number):
         work.set_timer(work.now_ms, keys.TIMER_GROUPS, keys.group_subject(queue.number, ""))
     return QueuePut(created=False, changed=True, dead_letter_queue_missing=stay)
+
+
+def _put_while_paused(work: UnitOfWork, operation: PutQueue) -> Outcome:
+    """Replace the settings, but keep the pause: an application that declares its queue at startup must not end it."""
+    paused = msgspec.structs.replace(operation.settings, paused=True)
+    outcome = put_queue(work, msgspec.structs.replace(operation, settings=paused))
+    return QueuePutWhilePaused(*msgspec.structs.astuple(outcome)) if type(outcome) is QueuePut else outcome
 
 
 def _name_reserved_ms(work: UnitOfWork, name: str) -> int:

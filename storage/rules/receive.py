@@ -48,6 +48,8 @@ def receive(work: UnitOfWork, operation: Receive) -> Outcome:
 def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Refused:
     settings = queue.settings
     until_ms = work.now_ms + (operation.lease_ms or settings.lease_ms)
+    if settings.paused:
+        return Received(operation.token, until_ms, [])
     filter_index = None
     if operation.filter or operation.filter_index:
         chosen = filter_indexes.filter_index_of(work, queue, operation)

@@ -10,6 +10,7 @@ from trimaran.storage.limits import (
     TOPIC_LABELS_BYTES_MAX,
     TOPICS_MAX,
 )
+from trimaran.storage.operations.aws import CreateSigningKey
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
@@ -35,7 +36,7 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.records import Queue, Subscription, Topic
 from trimaran.storage.work import usage
-from trimaran.storage.work.numbers import topic_number
+from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -78,7 +79,9 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
     if refused is not None:
         return refused
     work.shard.topics += 1
-    topic = Topic(operation.topic, topic_number(work), operation.fifo, work.now_ms, labels=labels)
+    topic = Topic(
+        operation.topic, topic_number(work), operation.fifo, work.now_ms, first_message_id(work), labels=labels
+    )
     topic.owner = operation.owner
     work.put_topic(topic)
     return TopicPut(created=True, changed=True)
@@ -159,3 +162,10 @@ def is_compatible(topic: Topic, queue: Queue) -> bool:
     guarantees.
     """
     return topic.fifo or not queue.settings.fifo
+
+
+def create_signing_key(work: UnitOfWork, operation: CreateSigningKey) -> Done:
+    """Store the key if it is the first. Gateways may race to create one, and must all end up with the same."""
+    if work.state.get(keys.SIGNING_KEY) is None:
+        work.state.put(keys.SIGNING_KEY, records.encode(operation.key))
+    return Done()

@@ -8,8 +8,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.levels import read_level
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.operations.command import Done
-from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
-from trimaran.storage.operations.migration import AdoptMigration
+from trimaran.storage.operations.levels import AdoptMigration, CurrentLevel, RaiseLevel
 from trimaran.storage.records import Migration
 from trimaran.storage.work.unit_of_work import UnitOfWork
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from trimaran.storage import keys, records
 from trimaran.storage.records import Queue
+from trimaran.storage.work.backup import skipped_ids
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 NUMBERS = 1 << 32
@@ -42,6 +43,14 @@ def filter_number(work: UnitOfWork, queue: Queue) -> int:
         work,
         lambda number: number in in_use or work.state.first(keys.filter_ready_prefix(queue.number, number)) is not None,
     )
+
+
+def first_message_id(work: UnitOfWork) -> int:
+    """Return the first message id of a new queue or topic.
+
+    It is above 1 in a restored cluster, because the original may have created the same name after the backup.
+    """
+    return 1 + skipped_ids(work.state)
 
 
 def _next(work: UnitOfWork, is_in_use: Callable[[int], bool]) -> int:

@@ -28,6 +28,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
 from trimaran.storage.work import lanes, lifetimes, usage
+from trimaran.storage.work.backup import is_cluster_paused
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
 from trimaran.storage.work.interfaces import GroupHandle
@@ -53,6 +54,8 @@ class UnitOfWork:
         found = state.get(keys.SHARD_KEY)
         self.shard = records.decode_shard(found) if found is not None else Shard()
         self.now_ms = self.shard.clock_ms = max(self.shard.clock_ms, at_ms)
+        self.is_paused = is_cluster_paused(state)
+        """Whether the cluster is paused after a restore (`storage.rules.backup`)."""
         self.tails: dict[int, int] = {}
         """For each queue number, the chunk that this entry's plain sends are appended to."""
         self.receive_bytes_left = ENTRY_RECEIVE_BYTES_MAX

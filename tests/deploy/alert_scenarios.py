@@ -165,6 +165,12 @@ SCENARIOS = (
         {("60h", "TrimaranNotScrubbed"): [], ("98h", "TrimaranNotScrubbed"): [A]},
     ),
     Scenario(
+        "backups every 15 minutes stop after an hour",
+        "15m",
+        _nodes("trimaran_backup_seconds", "0+900x4 3600x10") | _nodes("trimaran_backup_interval_seconds", "900x14"),
+        {("100m", "TrimaranBackupOverdue"): [], ("3h", "TrimaranBackupOverdue"): [{"job": "trimaran"}]},
+    ),
+    Scenario(
         "a disk fills by 5 GB an hour, from 200 GB on; one that is drained again does not count",
         "10m",
         _nodes("trimaran_room_bytes", "200000000000-833333333x300", "50000000000x300")

@@ -16,6 +16,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import (
     access_keys,
+    backup,
     messages,
     queues,
     quotas,
@@ -27,8 +28,7 @@ from trimaran.storage.operations import (
 )
 from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
-from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
+from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
@@ -80,7 +80,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
-    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead)
+    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     return [case().script for case in cases]
 
 
@@ -318,6 +318,20 @@ def _quota_overhead() -> Writer:
     return log
 
 
+def _pauses() -> Writer:
+    log = Writer("a paused queue, backups and a restore")
+    log.do(RaiseLevel(8))
+    log.queue("q", paused=True)
+    log.queue("q", attempts_max=2)
+    log.send("q", 2)
+    log.do(Receive("q", 1, 0, 1), topics.PutTopic("t"), backup.RecordBackup(5, 1000), backup.RecordBackup(6))
+    log.do(backup.ForgetBackups(), backup.RecordBackup(7), backup.MarkRestored(1000, True, 7), session=0)
+    log.send("q")
+    log.queue("new")
+    log.do(backup.ResumeCluster(), Send("q", 1), Send("new", 1))
+    return log
+
+
 def _unused_queues() -> Writer:
     log = Writer("queues that are deleted when unused")
     log.do(RaiseLevel(8))
@@ -353,7 +367,12 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         registrations.ListRegistrations("consumer"),
         registrations.GetRegistration("producer", "p"),
     )
-    yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16), GetAwsState())
+    yield from (
+        search.SearchMessages("k", "key"),
+        FindIdempotencyKey(b"k" * 16),
+        GetAwsState(),
+        backup.GetBackupStatus(),
+    )
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
     for queue in names(keys.QUEUE_NAMES):
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))

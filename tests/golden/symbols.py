@@ -93,6 +93,8 @@ STORED = {
     "record: lifetime": records.Lifetime,
     "record: membership": membership.Membership,
     "record: migration": records.Migration,
+    "record: last backup": records.LastBackup,
+    "record: restore": records.Restore,
     "record: note": records.Note,
     "record: original": records.Original,
     "record: party": records.Registration,

@@ -53,6 +53,12 @@ class Lifetimes(ModelComparison):
             chosen = msgspec.structs.replace(chosen, delete_unused_after_ms=unused_ms)
         self.add(1, PutQueue("a", chosen))
 
+    @rule(paused=st.booleans())
+    def pause_or_resume(self, paused):
+        if self.model.level >= 8 and "a" in self.model.queues:
+            before = self.model.queues["a"].settings
+            self.add(1, PutQueue("a", msgspec.structs.replace(before, paused=paused), instead_of=before))
+
     @rule(count=st.integers(1, 4), delay_ms=DELAYS, ttl_ms=TTLS, taken=st.integers(0, 4))
     def send(self, count, delay_ms, ttl_ms, taken):
         self.add(1, Send("a", count, [Run(count, Options(delay_ms=delay_ms, ttl_ms=ttl_ms))]), [(b"a", b"")] * count)

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from cyclopts import App, Parameter
 
+from trimaran.cli.backup.cluster_state import forget_backups, resume
 from trimaran.cli.resync import resync
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import (
@@ -46,6 +47,8 @@ cluster = App(
 cluster.command(may_stop)
 cluster.command(upgrade)
 cluster.command(resync)
+cluster.command(resume)
+cluster.command(forget_backups)
 
 
 @cluster.default

@@ -29,7 +29,7 @@ Queue = Annotated[str, Parameter(help="The queue.")]
 
 queues = App(
     name="queues",
-    help="""List, create, change, show, purge and delete queues. Without a subcommand, it lists them.
+    help="""List, create, change, show, pause, purge and delete queues. Without a subcommand, it lists them.
 
     ```
     trimaran queues
@@ -59,6 +59,8 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         columns = ("queue", "ready", "leased", "delayed", "dead", "bytes", "oldest")
         rows = ([queue.get(column) for column in columns] for queue in found)
         print_table(columns, rows, numbers=columns[1:-1])
+        if paused := [queue["queue"] for queue in found if queue["settings"].get("paused")]:
+            print_stderr(f"paused: {printable(', '.join(paused))}")
     return Exit.DONE
 
 
@@ -159,6 +161,33 @@ def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_json(response)
     else:
         print_fields(response)
+    return Exit.DONE
+
+
+@queues.command
+def pause(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Stop delivering a queue's messages. Sends are still accepted, and leased messages can still be acked.
+
+    ```
+    trimaran queues pause orders
+    ```
+    """
+    response = Client(url).request("POST", path_of("queue", queue, "pause"), {})
+    print_json(response) if json else print_line(f"queue {printable(queue)} is paused")
+    return Exit.DONE
+
+
+@queues.command
+def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Resume the deliveries of a paused queue.
+
+    ```
+    trimaran queues resume orders
+    ```
+    """
+    response = Client(url).request("POST", path_of("queue", queue, "resume"), {})
+    state = "is resumed" if response["changed"] else "was not paused"
+    print_json(response) if json else print_line(f"queue {printable(queue)} {state}")
     return Exit.DONE
 
 

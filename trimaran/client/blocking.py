@@ -242,6 +242,14 @@ class Queue(Aliased, Generic[T]):
         """Wait until a message is acked, removed or dead-lettered, and return its final state."""
         return LOOP.run(self.core.wait_for(message_id, key=key, timeout=timeout))
 
+    def pause(self) -> None:
+        """Stop delivering messages. Sends are still accepted, and leased messages can still be acked."""
+        LOOP.run(self.core.pause())
+
+    def resume(self) -> None:
+        """Resume deliveries after `pause`."""
+        LOOP.run(self.core.resume())
+
     def purge(self) -> int:
         """Delete all messages, and return how many there were."""
         return LOOP.run(self.core.purge())

@@ -73,6 +73,7 @@ class Settings(TypedDict, total=False):
     dead_letters_from: list[str] | None
     tags: dict[str, str]
     delete_unused_after: Duration
+    paused: bool
 
 
 DURATIONS = frozenset(

@@ -300,6 +300,14 @@ class AsyncQueue(BaseQueue[T], Aliased):
                 raise TimeoutError(f"message {result['message_id']} of {self.name} is still {result['state']}")
             message_id, key = result["message_id"], None
 
+    async def pause(self) -> None:
+        """Stop delivering messages. Sends are still accepted, and leased messages can still be acked."""
+        await self.post("pause")
+
+    async def resume(self) -> None:
+        """Resume deliveries after `pause`."""
+        await self.post("resume")
+
     async def purge(self) -> int:
         """Delete all messages, and return how many there were."""
         return int((await self.post("purge")).document["purged"])

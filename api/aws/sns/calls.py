@@ -89,6 +89,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("the request was sent before with other parameters"),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sns("ThrottledException", "Rate exceeded"),
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sns("InvalidParameterException", upgrade_detail(refusal)),
+    refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
     STORE_FULL: lambda _: sns(
         "ThrottledException", "The cluster is out of disk space. Receive and delete messages first."
     ),

@@ -21,7 +21,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
-from trimaran.storage.operations.migration import FindIdempotencyKey
+from trimaran.storage.operations.levels import FindIdempotencyKey
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused

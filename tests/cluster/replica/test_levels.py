@@ -10,8 +10,13 @@ from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.storage.database.lmdb_tables import get_format
 from trimaran.storage.levels import LEVEL_MAX, read_level
-from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
-from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey, IdempotencyKeyFound
+from trimaran.storage.operations.levels import (
+    AdoptMigration,
+    CurrentLevel,
+    FindIdempotencyKey,
+    IdempotencyKeyFound,
+    RaiseLevel,
+)
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.settings import QueueSettings

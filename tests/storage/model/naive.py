@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 import msgspec
+from msgspec.structs import replace
 
 from tests.storage.model.access_keys import AccessKeys
 from tests.storage.model.filter_indexes import Indexing
@@ -33,7 +34,7 @@ from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.publish import Publish
-from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut
+from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut, QueuePutWhilePaused
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive, StepRedrive
@@ -225,6 +226,9 @@ class Naive:
             return Refused(refusals.QUEUE_NOT_FOUND)
         if operation.instead_of is not None and queue is not None and queue.settings != operation.instead_of:
             return Refused(refusals.SETTINGS_CHANGED)
+        if operation.instead_of is None and queue is not None and queue.settings.paused and not settings.paused:
+            put = self.put_queue(replace(operation, settings=replace(settings, paused=True)))
+            return put if isinstance(put, Refused) else QueuePutWhilePaused(put.created, put.changed, stay)
         if queue is not None and queue.settings == settings:
             queue.activity.use(self.now_ms)
             return QueuePut(created=False, changed=False, dead_letter_queue_missing=stay)

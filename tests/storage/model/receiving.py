@@ -26,6 +26,8 @@ class Receiving:
     def receive(self, queue: Queue, operation: Receive, actual: Outcome) -> Outcome:
         settings, now_ms = queue.settings, self._naive.now_ms
         until_ms = now_ms + (operation.lease_ms or settings.lease_ms)
+        if settings.paused:
+            return Received(operation.token, until_ms, [])
         asks = bool(operation.filter or operation.filter_index)
         filter_index = self._naive.indexing.filter_index(queue, operation) if asks else None
         if isinstance(filter_index, Refused):

@@ -1,0 +1,27 @@
+"""Records of the last backup and the last restore. From level 8 on."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class LastBackup(msgspec.Struct, array_like=True, frozen=True):
+    """The newest restore point that a backup process has reported."""
+
+    at_ms: int
+    every_ms: int
+    """The interval at which backups are expected; 0 if they are not scheduled."""
+
+
+class Restore(msgspec.Struct, array_like=True, frozen=True):
+    """The restore that created this cluster."""
+
+    restored_to_ms: int
+    """The time of the restore point."""
+    first_id: int
+    """The first message id of queues and topics that are created from now on."""
+    is_paused: bool
+
+
+decode_last_backup = msgspec.msgpack.Decoder(LastBackup).decode
+decode_restore = msgspec.msgpack.Decoder(Restore).decode

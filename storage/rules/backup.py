@@ -1,0 +1,71 @@
+"""Rules for backups and restores: the record of the last backup, skipped ids, and the pause after a restore.
+
+A restored cluster starts paused because its clock jumps to the present. Retention would otherwise expire the restored
+messages before an operator could raise it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from trimaran.storage import keys, records
+from trimaran.storage.operations.backup import BackupOperation, ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
+from trimaran.storage.operations.command import Done
+from trimaran.storage.operations.publish import Publish
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.redrive import StepRedrive
+from trimaran.storage.operations.refusals import MALFORMED, Refused
+from trimaran.storage.operations.schedules import FireSchedule
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.timers import RunTimers
+from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.records import LastBackup, Restore
+from trimaran.storage.rules.access_keys import remove_all_keys
+from trimaran.storage.work.backup import find_last_backup, find_restore
+from trimaran.storage.work.numbers import first_message_id
+from trimaran.storage.work.unit_of_work import UnitOfWork
+
+PAUSED_OPERATIONS = frozenset({Send, Receive, Publish, Transaction, RunTimers, FireSchedule, StepRedrive})
+"""The operations that a paused cluster refuses. A new leader may propose timers before it has applied the pause."""
+
+
+def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:
+    """Record or forget a backup, or start or end the pause after a restore."""
+    if work.level < 8:
+        return Refused(MALFORMED)
+    match operation:
+        case RecordBackup():
+            last = find_last_backup(work.state) or LastBackup(0, 0)
+            backup = LastBackup(max(last.at_ms, operation.at_ms), operation.every_ms or last.every_ms)
+            work.state.put(keys.LAST_BACKUP_KEY, records.encode(backup))
+        case ForgetBackups():
+            work.state.delete(keys.LAST_BACKUP_KEY)
+        case MarkRestored():
+            _mark_restored(work, operation)
+        case ResumeCluster():
+            if (restore := find_restore(work.state)) is not None:
+                _put_restore(work, msgspec.structs.replace(restore, is_paused=False))
+    return Done()
+
+
+def _mark_restored(work: UnitOfWork, operation: MarkRestored) -> None:
+    """Skip ids, so that an id which a client got after the backup never names another message."""
+    gap = operation.id_gap
+    for number in [keys.read_u32(number) for _, number in work.state.scan(keys.QUEUE_NAMES)]:
+        queue = work.queue_by_number(number)
+        assert queue is not None, "a named queue has a record"
+        queue.next_id += gap
+        queue.history_from_id = queue.next_id  # otherwise the skipped ids would be reported as acked
+    work.tails.clear()
+    for topic in [records.decode_topic(record) for _, record in work.state.scan(keys.TOPICS)]:
+        topic.next_id += gap
+        work.put_topic(topic)
+    if operation.remove_keys:
+        remove_all_keys(work)
+    work.state.delete(keys.LAST_BACKUP_KEY)  # those backups belong to the original cluster
+    _put_restore(work, Restore(operation.restored_to_ms, first_message_id(work) + gap, is_paused=True))
+
+
+def _put_restore(work: UnitOfWork, restore: Restore) -> None:
+    work.state.put(keys.RESTORE_KEY, records.encode(restore))
+    work.is_paused = restore.is_paused

@@ -1,0 +1,30 @@
+"""Reads the records of the last backup and of a restore."""
+
+from __future__ import annotations
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
+
+
+def find_last_backup(state: State) -> records.LastBackup | None:
+    """Read the record of the last backup, if one was reported."""
+    found = state.get(keys.LAST_BACKUP_KEY)
+    return None if found is None else records.decode_last_backup(found)
+
+
+def find_restore(state: State) -> records.Restore | None:
+    """Read the record of the restore that created this cluster, if there was one."""
+    found = state.get(keys.RESTORE_KEY)
+    return None if found is None else records.decode_restore(found)
+
+
+def is_cluster_paused(state: State) -> bool:
+    """Whether the cluster was restored from a backup and has not been resumed yet."""
+    found = state.get(keys.RESTORE_KEY)
+    return found is not None and records.decode_restore(found).is_paused
+
+
+def skipped_ids(state: State) -> int:
+    """Return how many ids restores have skipped. The number is the same for every queue and topic."""
+    restore = find_restore(state)
+    return 0 if restore is None else restore.first_id - 1

@@ -1,0 +1,80 @@
+"""`trimaran cluster resume` and `trimaran cluster forget-backups`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.prompt import Yes, confirm
+
+LISTED_MAX = 10
+"""The number of queues that are named before the confirmation."""
+STATES = ("ready", "leased", "dead")
+"""The states in which a message's retention is running."""
+
+
+def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Start a cluster that is paused after a restore.
+
+    It first shows the queues in which messages are past their retention. To keep those messages, raise the queue's
+    retention_ms before you continue.
+
+    ```
+    trimaran cluster resume
+    trimaran cluster resume --yes
+    ```
+    """
+    client = Client(url)
+    status = client.request("GET", "/v1/cluster/backup")
+    if status["paused"]:
+        for line in _consequences(client, datetime.fromisoformat(status["restored_to"]), datetime.now(UTC)):
+            print_stderr(line)
+        confirm("The cluster will accept sends and deliver its messages.", yes=yes)
+        client.request("POST", "/v1/cluster/resume", {})
+    if json:
+        print_json({"resumed": status["paused"]})
+    else:
+        print_line("the cluster is resumed" if status["paused"] else "the cluster is not paused")
+    return Exit.DONE
+
+
+def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
+    """Describe the work that has become due since the restore point."""
+    expiring = [queue for queue in client.pages("/v1/queues", "queue") if _has_expired(queue, restored_to, now)]
+    if expiring:
+        yield "These queues have messages that are past their retention and will expire:"
+        for queue in expiring[:LISTED_MAX]:
+            yield f"  {printable(queue['queue'])}: up to {_retained(queue):,}"
+        if rest := expiring[LISTED_MAX:]:
+            yield f"  {len(rest):,} more queues: up to {sum(map(_retained, rest)):,}"
+        yield "To keep them, first run: trimaran queues set QUEUE retention_ms=365d"
+    schedules = client.pages("/v1/schedules", "schedule")
+    if overdue := sum(1 for each in schedules if each["next"] and datetime.fromisoformat(each["next"][0]) < now):
+        yield f"Overdue schedules: {overdue:,}. Each follows its catch_up setting."
+
+
+def _retained(queue: dict[str, Any]) -> int:
+    return sum(queue[state] for state in STATES)
+
+
+def _has_expired(queue: dict[str, Any], restored_to: datetime, now: datetime) -> bool:
+    """Whether the oldest message is past its retention. Only ready messages have a known age."""
+    oldest = min(restored_to, datetime.fromisoformat(queue["oldest"])) if queue["oldest"] else restored_to
+    return _retained(queue) > 0 and oldest + timedelta(milliseconds=queue["settings"]["retention_ms"]) < now
+
+
+def forget_backups(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Stop expecting backups, after they were turned off on purpose. No stored backup is deleted.
+
+    This clears the problem backup-overdue and its alert.
+
+    ```
+    trimaran cluster forget-backups
+    ```
+    """
+    Client(url).request("DELETE", "/v1/cluster/backup")
+    print_json({"forgotten": True}) if json else print_line("no further backup is expected")
+    return Exit.DONE
