@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.leader.test_long_polling import ready, written
 from tests.storage.test_machine import Shard, claim
+from trimaran.storage import keys, records
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys
 from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, MarkRestored, RecordBackup, ResumeCluster
@@ -78,7 +79,9 @@ def test_restore_skips_ids_in_old_and_new_queues_and_topics(shard):
     shard.do(PutTopic("new"))
     assert shard.send("c").message_id == 2 * GAP + 3
     assert shard.send("c", queue="new").message_id == 2 * GAP + 1
-    assert [shard.do(Publish(name, 1), BLOCK).message_id for name in ("t", "new")] == [2 * GAP + 1] * 2
+    for name in ("t", "new"):
+        version = records.decode_topic(shard.store.get(keys.topic_key(name))).version
+        assert shard.do(Publish(name, 1, targets=[], version=version), BLOCK).message_id == 2 * GAP + 1
     assert [read(shard, GetTopic(name)).published for name in ("t", "new")] == [1, 1]
     assert shard.receive() == ["a", "b", "c"]
 
