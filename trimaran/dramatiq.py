@@ -5,8 +5,11 @@ The cluster holds delayed messages and stores results, so no other service is ne
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import threading
 import time
+from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
@@ -16,18 +19,23 @@ from dramatiq.errors import ConnectionClosed, DecodeError, QueueJoinTimeout
 from dramatiq.message import Message
 from dramatiq.results import ResultBackend, ResultFailure, ResultMissing, ResultTimeout
 from dramatiq.results.backend import DEFAULT_TIMEOUT
-from dramatiq.results.result import wrap_result
+from dramatiq.results.result import wrap_exception, wrap_result
+from dramatiq.worker import QUEUE_PREFETCH
 
+from trimaran.adapters.intake import Intake
+from trimaran.adapters.payloads import from_body, from_note, not_stored, to_body, to_note
 from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
-from trimaran.client.errors import NotFound
+from trimaran.client.errors import DeadLetter, NotFound
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options
-from trimaran.client.prefetcher import Prefetcher
 
 POLL_S = 0.1
 """Polling interval for `join`, and for the result of a message that has not been sent yet."""
+ACK_INTERVAL_S = 0.005
+"""While tasks finish in quick succession, their acks are collected for this long."""
+log = logging.getLogger("trimaran")
 
 
 class TrimaranBroker(Broker):
@@ -47,9 +55,9 @@ class TrimaranBroker(Broker):
         self.queues: dict[str, None] = {}
         self.client = Client(urls, key=key, ca=ca)
 
-    def queue(self, name: str) -> Queue[str]:
+    def queue(self, name: str) -> Queue[Any]:
         """Return the Trimaran queue for a dramatiq queue name."""
-        return self.client.queue(sanitize_name(name), str)
+        return self.client.queue(sanitize_name(name))
 
     def declare_queue(self, queue_name: str) -> None:
         """Register a queue. It is created on first use, so that actors can be imported without a cluster."""
@@ -66,7 +74,7 @@ class TrimaranBroker(Broker):
             options["delay"] = delay / 1000
         if (priority := message.options.get("broker_priority")) is not None:
             options["priority"] = priority
-        queue, body = self.queue(message.queue_name), message.encode().decode()
+        queue, body = self.queue(message.queue_name), to_body(message.encode())
         try:
             queue.send(body, **options)
         except NotFound:
@@ -75,8 +83,8 @@ class TrimaranBroker(Broker):
         return message
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30_000) -> Consumer:
-        """Return a consumer that holds up to `prefetch` messages. `timeout` is its polling time in milliseconds."""
-        return _Consumer(self.queue(queue_name).create(), prefetch, timeout)
+        """Return a consumer that passes on up to `prefetch` messages at a time, and polls for `timeout` ms."""
+        return _Consumer(self.queue(queue_name), prefetch, timeout)
 
     def flush(self, queue_name: str) -> None:
         """Delete all messages of a queue."""
@@ -102,55 +110,101 @@ class TrimaranBroker(Broker):
 
 
 class _Consumer(Consumer):
-    def __init__(self, queue: Queue[str], prefetch: int, timeout: int) -> None:
-        self._timeout_s, self._wakeup, self._error = timeout / 1000, threading.Event(), None
-        self._prefetcher = Prefetcher(self._notify)
-        in_background(self._prefetcher.resume(prefetch))
-        in_background(self._prefetcher.add_queue(queue.core))
+    """Passes up to `prefetch` messages to dramatiq at a time. The rest wait in the intake, which can release them."""
 
-    def _notify(self, error: Exception | None) -> None:
-        self._error = self._error or error  # type: ignore[assignment]
-        self._wakeup.set()
+    def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
+        self._queue, self._prefetch, self._timeout_s = queue, prefetch, timeout / 1000
+        self._wakeup = threading.Event()
+        self._intake = Intake(queue.core, prefetch, self._wakeup.set, grows=not QUEUE_PREFETCH)
+        self._passed: dict[str, AsyncMessage[Any]] = {}
+        """The messages that dramatiq is running or has in its work queue, by receipt."""
+        self._finished: deque[AsyncMessage[Any]] = deque()
+        """The messages that worker threads have finished, and that the event loop has yet to ack."""
+        self._is_acking = False
+        in_background(self._intake.start())
 
     def __next__(self) -> MessageProxy | None:
-        if not self._prefetcher.fetched:
-            LOOP.start(self._prefetcher.resume())  # The buffer is empty.
-            self._wakeup.wait(self._timeout_s)
+        if (proxy := self._take()) is not None:
+            return proxy
         self._wakeup.clear()
-        if self._error is not None:
-            raise ConnectionClosed(self._error)
-        for receipt in list(self._prefetcher.fetched):
-            message = self._prefetcher.fetched.pop(receipt)
-            self._prefetcher.unsettled[receipt] = message
+        if (proxy := self._take()) is not None:
+            return proxy
+        self._wakeup.wait(self._timeout_s)
+        return self._take()
+
+    def _take(self) -> MessageProxy | None:
+        if self._intake.error is not None:
+            raise ConnectionClosed(self._intake.error)
+        while len(self._passed) < self._prefetch and (message := self._intake.take()) is not None:
             try:
-                proxy: Any = MessageProxy(Message.decode(message.body.encode()))
-            except (DecodeError, TypeError, ValueError):
-                in_background(
-                    self._prefetcher.settle(receipt, lambda message: message.dead_letter("not a dramatiq message"))
-                )
+                proxy: Any = MessageProxy(Message.decode(from_body(message)))
+            except DecodeError:
+                in_background(self._dead_letter(message, "not a dramatiq message"))
                 continue
-            proxy.receipt, proxy.result = receipt, None
+            proxy.receipt, proxy.result = message.receipt, None
+            self._passed[message.receipt] = message
             return proxy  # type: ignore[no-any-return]
         return None
 
+    def _take_back(self, proxy: Any) -> AsyncMessage[Any] | None:
+        """Free the place of a message. Returns None if an earlier consumer received it, and released it on closing."""
+        message = self._passed.pop(proxy.receipt, None)
+        if not self._wakeup.is_set():
+            self._wakeup.set()
+        return message
+
     def ack(self, message: Any) -> None:
-        """Ack the message, together with any result that `TrimaranResults` attached to it."""
-        in_background(self._prefetcher.settle(message.receipt, lambda received: received.ack(message.result)))
+        """Ack the message in the background, together with any result that `TrimaranResults` attached to it."""
+        if (received := self._take_back(message)) is None:
+            return
+        received.result = message.result
+        self._finished.append(received)
+        if not self._is_acking:
+            self._is_acking = True
+            LOOP.start(self._keep_acking())
+
+    async def _keep_acking(self) -> None:
+        """Ack finished messages until there is a pause. Waking the event loop for each would cost more than a task."""
+        while self._finished:
+            self._is_acking = True
+            try:
+                while self._finished:
+                    await self._ack_finished()
+                    await self._intake.refill()
+                    await asyncio.sleep(ACK_INTERVAL_S)
+            finally:
+                self._is_acking = False  # A thread that still saw True has appended its message, so check again.
+
+    async def _ack_finished(self) -> None:
+        while self._finished:
+            await self._intake.ack(self._finished.popleft())
 
     def nack(self, message: Any) -> None:
         """Dead-letter a message that has permanently failed, with its last exception as the reason."""
         error = message._exception
-        reason = "rejected" if error is None else f"{type(error).__name__}: {error}"
-        in_background(self._prefetcher.settle(message.receipt, lambda received: received.dead_letter(reason)))
+        if (received := self._take_back(message)) is not None:
+            reason = "rejected" if error is None else f"{type(error).__name__}: {error}"
+            in_background(self._dead_letter(received, reason))
+
+    async def _dead_letter(self, message: AsyncMessage[Any], reason: str) -> None:
+        self._intake.forget(message)
+        await self._intake.refill()
+        await message.settle(DeadLetter(reason))
 
     def requeue(self, messages: Iterable[Any]) -> None:
         """Release messages that were not processed."""
+        in_background(self._release([each for each in map(self._take_back, messages) if each is not None]))
+
+    async def _release(self, messages: list[AsyncMessage[Any]]) -> None:
         for message in messages:
-            in_background(self._prefetcher.settle(message.receipt, AsyncMessage.release))
+            self._intake.forget(message)
+        await self._queue.core.client.release(messages)
 
     def close(self) -> None:
-        """Release all unsettled messages."""
-        in_background(self._prefetcher.close())
+        """Wait for pending acks, and release all unsettled messages."""
+        self._passed.clear()
+        in_background(self._ack_finished())
+        in_background(self._intake.close())
 
 
 class TrimaranResults(ResultBackend):
@@ -167,7 +221,12 @@ class TrimaranResults(ResultBackend):
 
     def store_result(self, message: Any, result: Any, ttl: int) -> None:
         """Attach the result to the message, to be stored by its ack. `ttl` is ignored."""
-        message.result = self.encoder.encode(wrap_result(result)).decode()
+        try:
+            message.result = to_note(self.encoder.encode(wrap_result(result)))
+        except Exception as cause:
+            error = not_stored(cause)
+            log.error("%s: %s", message.actor_name, error)
+            message.result = to_note(self.encoder.encode(wrap_exception(error)))
 
     def store_exception(self, message: Any, exception: Exception, ttl: int) -> None:
         """Do nothing, because the dead letter's reason records the exception."""
@@ -178,7 +237,7 @@ class TrimaranResults(ResultBackend):
         Raises:
             ResultMissing: The result is not available, and `block` is false.
             ResultTimeout: The result did not become available in time.
-            ResultFailure: The actor failed, or the message was removed without running.
+            ResultFailure: The actor failed, its result could not be stored, or the message was removed without running.
         """
         queue, previous_id = self._broker.queue(message.queue_name), 0
         until_ms = current_millis() + (DEFAULT_TIMEOUT if timeout is None else timeout)
@@ -194,7 +253,7 @@ class TrimaranResults(ResultBackend):
             except TimeoutError:
                 raise (ResultTimeout if block else ResultMissing)(message) from None
             if "note" in status:
-                return self.unwrap_result(self.encoder.decode(status["note"].encode()))
+                return self.unwrap_result(self.encoder.decode(from_note(status["note"])))
             fate = status.get("fate", {})
             if status["state"] == "dead" or fate["event"] != "acked":
                 reason = status.get("reason") or fate.get("reason") or f"the message was {fate['event']}"

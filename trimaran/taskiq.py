@@ -5,23 +5,28 @@ The cluster holds delayed tasks and stores results, so no other service is neede
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from datetime import timedelta
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
 from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, TaskiqResult
 
+from trimaran.adapters.intake import Intake
+from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
 from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import LeaseLost, NotFound
+from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, Unavailable
 from trimaran.client.messages import AsyncMessage
+from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options
 from trimaran.client.queues import AsyncQueue
 
 PREFETCH = 20
-"""Default number of tasks per fetch. Fetching them singly would cost a replicated disk write before each task."""
+"""How many tasks a worker fetches ahead while tasks are long. Fetching singly costs a disk write before each task."""
 log = logging.getLogger("trimaran")
 
 
@@ -33,7 +38,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         queue: The name of the task queue.
         key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
-        prefetch: How many tasks a worker fetches per request. Use 1 for long tasks.
+        prefetch: How many tasks a worker fetches ahead. It fetches more while tasks are short, unless this is 1.
     """
 
     def __init__(
@@ -48,8 +53,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
         super().__init__()
         self._prefetch = prefetch
         self.client = AsyncClient(urls, key=key, ca=ca)
-        self.queue: AsyncQueue[str] = self.client.queue(queue, str)
-        self.in_flight: WeakValueDictionary[str, AsyncMessage[str]] = WeakValueDictionary()
+        self.queue: AsyncQueue[Any] = self.client.queue(queue)
+        self.in_flight: WeakValueDictionary[str, AsyncMessage[Any]] = WeakValueDictionary()
         """The messages that this process is working on, by task id."""
         self.result_backend = TrimaranResults(self)
 
@@ -59,7 +64,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         await self.queue.create()
 
     async def shutdown(self) -> None:
-        """Release all unsettled messages, and close the connections."""
+        """Wait for pending acks, release all unsettled messages, and close the connections."""
         await super().shutdown()
         await self.client.close()
 
@@ -70,46 +75,116 @@ class TrimaranBroker(AsyncBroker, Aliased):
             options["delay"] = timedelta(seconds=float(delay))
         if priority := message.labels.get("priority"):
             options["priority"] = int(priority)
-        await self.queue.send(message.message.decode(), **options)
+        body = to_body(message.message)
+        try:
+            await self.queue.send(body, **options)
+        except NotFound:
+            await (await self.queue.create()).send(body, **options)
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
-        async for message in self.queue.receive(prefetch=self._prefetch):
-            self.in_flight[message.key] = message
+        wakeup = asyncio.Event()
+        intake = Intake(self.queue, self._prefetch, wakeup.set, grows=self._prefetch > 1)
+        try:
+            await _start(intake)
+            while intake.error is None:
+                await intake.refill()
+                if (message := intake.take()) is None:
+                    wakeup.clear()
+                    await wakeup.wait()
+                    continue
+                intake.forget(message)  # taskiq limits its running tasks. The lease of a task that it drops expires.
+                self.in_flight[message.key] = message
+                ackable = AckableMessage(data=from_body(message), ack=partial(_ack, intake, message))
+                del message
+                yield ackable
+                del ackable
+            raise intake.error
+        finally:
+            await intake.close()
 
-            async def ack(message: AsyncMessage[str] = message) -> None:
-                try:
-                    await message.ack(message.result)
-                except LeaseLost as lost:
-                    log.warning("%s; the task may run again", lost)
 
-            yield AckableMessage(data=message.body.encode(), ack=ack)
+async def _start(intake: Intake) -> None:
+    while True:
+        try:
+            return await intake.start()
+        except Unavailable as error:
+            log.warning("waiting for the cluster: %s", error)
+
+
+async def _ack(intake: Intake, message: AsyncMessage[Any]) -> None:
+    """Ack a task. Without a result it may not have run yet, and then the ack must be durable before it does."""
+    await intake.ack(message, wait=message.result is None)
 
 
 class TrimaranResults(AsyncResultBackend[Any]):
-    """The broker's default result backend, which stores each result in its message's history."""
+    """The broker's default result backend, which stores each result as the note of an ack.
+
+    That is normally the ack of the task's message. If the task was acked earlier, the result passes through a second
+    queue, `NAME-results`, under the task's id.
+    """
 
     def __init__(self, broker: TrimaranBroker) -> None:
         self._broker = broker
+        self._late: AsyncQueue[str] = broker.client.queue(sanitize_name(f"{broker.queue.name}-results"), str)
 
     async def set_result(self, task_id: str, result: TaskiqResult[Any]) -> None:
-        """Attach the result to the task's message, to be stored by its ack."""
-        if (message := self._broker.in_flight.get(task_id)) is not None:
-            message.result = result.model_dump_json()
+        """Attach the result to the task's message, to be stored by its ack. If that has been sent, store it now."""
+        try:
+            note = to_note(result.model_dump_json().encode())
+        except Exception as cause:
+            error = not_stored(cause) if result.error is None else TaskFailed(task_id, f"{result.error!r:.1000}")
+            log.error("task %s: %s", task_id, error)
+            note = _failure(error, result.execution_time).model_dump_json()
+        message = self._broker.in_flight.get(task_id)
+        if message is not None and (message.is_held or message.is_lost):
+            message.result = note
+        else:
+            await self._store_late(task_id, note)
+
+    async def _store_late(self, task_id: str, note: str) -> None:
+        try:
+            await self._late.send(note, key=task_id)
+        except NotFound:
+            await self._late.create(history=(await self._broker.queue.info())["settings"]["history_ms"] / 1000)
+            await self._late.send(note, key=task_id)
+        # Workers may ack each other's results. Taking two also clears those that a crashed worker left.
+        await asyncio.gather(*(each.ack(each.body) for each in await self._late.receive_batch(2, wait=0)))
 
     async def is_result_ready(self, task_id: str) -> bool:
-        """Return whether the task has a stored result."""
-        return "note" in await self._find(task_id)
+        """Return whether the task has a stored result, or has ended without running."""
+        return await self._find(task_id) is not None
 
     async def get_result(self, task_id: str, with_logs: bool = False) -> TaskiqResult[Any]:
-        """Return the task's result. Raises `LookupError` if none is stored."""
-        status = await self._find(task_id)
-        if "note" not in status:
-            raise LookupError(f"task {task_id} has no result: it has not finished, or its result has expired")
-        return TaskiqResult[Any].model_validate_json(status["note"])
+        """Return the task's result. Raises `LookupError` if none is stored.
 
-    async def _find(self, task_id: str) -> dict[str, Any]:
-        try:
-            return await self._broker.queue.wait_for(key=task_id, timeout=0)
-        except (NotFound, TimeoutError):
-            return {}
+        A task that was cancelled, expired or dead-lettered has a result with the error `TaskFailed`.
+        """
+        if (status := await self._find(task_id)) is None:
+            raise LookupError(f"task {task_id} has no result: it has not finished, or its result has expired")
+        if "note" in status:
+            return TaskiqResult[Any].model_validate_json(status["note"])
+        fate = status.get("fate", {})
+        reason = status.get("reason") or fate.get("reason") or f"the message was {fate['event']}"
+        return _failure(TaskFailed(task_id, reason))
+
+    async def _find(self, task_id: str) -> dict[str, Any] | None:
+        """Return the final state of the message that has the task's result, or that explains why there is none."""
+        for queue in (self._broker.queue, self._late):
+            try:
+                status = await queue.wait_for(key=task_id, timeout=0)
+            except TimeoutError:
+                return None
+            except NotFound:
+                continue
+            except AccessDenied:
+                if queue is not self._late:  # A key for the task queue alone is enough unless tasks are acked early.
+                    raise
+                continue
+            if "note" in status or status["state"] == "dead" or status["fate"]["event"] not in ("acked", "forgotten"):
+                return status
+        return None
+
+
+def _failure(error: Exception, execution_time: float = 0.0) -> TaskiqResult[Any]:
+    return TaskiqResult(is_err=True, return_value=None, execution_time=execution_time, error=error)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import threading
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import islice
 from typing import Any
 
 import dramatiq
@@ -12,9 +15,13 @@ from dramatiq.errors import QueueJoinTimeout
 from dramatiq.results import ResultFailure, ResultTimeout
 
 from tests.client.pages import open_shop
+from trimaran import Queue
+from trimaran.adapters.payloads import from_body, from_note, to_body, to_note
+from trimaran.dramatiq import TrimaranBroker
 from trimaran.testing import InMemoryCluster, TestClient
 
 TIMEOUT_MS = 10_000
+POLL_S = 0.01
 
 
 @contextmanager
@@ -95,3 +102,119 @@ def test_dramatiq_consumer_releases_unprocessed_messages_on_close(
 def test_dramatiq_actors_import_without_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     shop, _ = open_shop("dramatiq.md", "http://127.0.0.1:1", monkeypatch)
     assert shop.broker.get_declared_queues() == {"default"}
+
+
+@pytest.fixture
+def broker(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> Iterator[TrimaranBroker]:
+    monkeypatch.setattr("trimaran.adapters.intake.REVIEW_INTERVAL_S", 0.02)
+    shop, _ = open_shop("dramatiq.md", client.url, monkeypatch)
+    yield shop.broker
+    shop.broker.close()
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_MS / 1000
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(POLL_S)
+
+
+def fill(broker: TrimaranBroker, count: int) -> Queue[Any]:
+    queue = broker.queue("default").create()
+    queue.send_batch([broker.get_actor("greet").message("Ann").encode().decode()] * count)
+    return queue
+
+
+def take(consumer: Any) -> Any:
+    return next(filter(None, islice(consumer, 10)))
+
+
+@pytest.mark.parametrize(("value", "cause"), [("x" * 70_000, "70,002 bytes"), ({1}, "set")], ids=["large", "not JSON"])
+def test_dramatiq_result_that_cannot_be_stored_ends_once_with_a_reason(broker, value, cause):
+    runs = []
+    actor = dramatiq.actor(lambda: runs.append(1) or value, actor_name="report")
+    with worker(broker), pytest.raises(ResultFailure, match=f"succeeded, but its result could not be stored.*{cause}"):
+        actor.send().get_result(block=True, timeout=TIMEOUT_MS)
+    assert (runs, broker.queue("default").peek()) == ([1], [])
+
+
+def test_dramatiq_pickle_encoder_carries_arguments_and_results(broker, monkeypatch):
+    monkeypatch.setattr("dramatiq.message.global_encoder", dramatiq.PickleEncoder())
+    backend = broker.get_results_backend()
+    backend.encoder = dramatiq.PickleEncoder()
+    actor = dramatiq.actor(lambda data: {data}, actor_name="wrap")
+    with worker(broker):
+        assert actor.send(b"\xff\0").get_result(block=True, timeout=TIMEOUT_MS) == {b"\xff\0"}
+
+
+@pytest.mark.parametrize("data", [b'"J\xc3\xb6rg"', b"\xff\0", b"base64:AAAA", b"\0\1", b""])
+def test_adapter_payloads_arrive_intact(client, data):
+    queue = client.queue("q").create()
+    message_id = queue.send(to_body(data))
+    (message,) = queue.receive_batch()
+    assert from_body(message) == data
+    message.ack(to_note(data))
+    assert from_note(queue.wait_for(message_id).get("note", "")) == data
+
+
+def test_dramatiq_json_messages_stay_text_for_earlier_releases(broker):
+    message = broker.get_actor("greet").send("Jörg")
+    assert broker.queue("default").peek()[0]["body"] == message.encode().decode()
+
+
+def test_dramatiq_consumer_uses_the_lease_of_its_queue(broker, client):
+    queue = fill(broker, 1).create(lease=600)
+    consumer = broker.consume("default", timeout=TIMEOUT_MS)
+    take(consumer)
+    client.advance_time(500)
+    assert [item["state"] for item in queue.peek()] == ["leased"]
+    consumer.close()
+
+
+def test_dramatiq_prefetch_grows_with_short_tasks_and_shrinks_behind_long_ones(broker, monkeypatch):
+    monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 3600)
+    queue = fill(broker, 200)
+    consumer = broker.consume("default", prefetch=2, timeout=1000)
+    until(lambda: queue.info()["leased"] == 2)
+    for _ in range(60):
+        consumer.ack(take(consumer))
+    until(lambda: queue.info()["backlog"] == 140 and queue.info()["leased"] > 20)
+    running = [take(consumer), take(consumer)]
+    monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 0)
+    until(lambda: queue.info()["leased"] == 2)
+    for message in running:
+        consumer.ack(message)
+    consumer.close()
+    assert {(item["state"], item["attempts"]) for item in queue.peek(max_messages=200)} == {("ready", 0)}
+    assert queue.info()["ready"] == 138
+
+
+def test_dramatiq_worker_that_stops_mid_backlog_repeats_and_holds_nothing(broker):
+    runs, enough = [], threading.Event()
+
+    @dramatiq.actor
+    def count(number):
+        runs.append(number)
+        if len(runs) >= 300:
+            enough.set()
+            stopping.wait(TIMEOUT_MS / 1000)
+
+    stopping = threading.Event()
+    queue = broker.queue("default").create()
+    queue.send_batch([count.message(number).encode().decode() for number in range(1000)])
+    with worker(broker) as running:
+        assert enough.wait(TIMEOUT_MS / 1000)
+        for thread in running.workers:
+            thread.stop()
+        stopping.set()
+    info = queue.info()
+    assert (info["leased"], info["ready"], len(set(runs))) == (0, 1000 - len(runs), len(runs))
+
+
+def test_dramatiq_worker_continues_after_its_queue_is_deleted(broker):
+    greet = broker.get_actor("greet")
+    with worker(broker):
+        assert greet.send("Ann").get_result(block=True, timeout=TIMEOUT_MS) == "Ahoy, Ann!"
+        broker.queue("default").delete()
+        until(lambda: broker.client.request("GET", "/v1/queues")["queues"])
+        assert greet.send("Bob").get_result(block=True, timeout=TIMEOUT_MS) == "Ahoy, Bob!"

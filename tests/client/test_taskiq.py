@@ -8,10 +8,17 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+from taskiq import Context, SimpleRetryMiddleware, TaskiqDepends, TaskiqResult
 from taskiq.api import run_receiver_task
+from taskiq.serializers import PickleSerializer
 
 from tests.client.pages import open_shop
+from trimaran.adapters.payloads import ResultNotStored
+from trimaran.client.errors import TaskFailed
+from trimaran.taskiq import TrimaranBroker
 from trimaran.testing import AsyncTestClient, InMemoryCluster
+
+POLL_S = 0.01
 
 
 @pytest.fixture
@@ -54,3 +61,100 @@ async def test_taskiq_docs_samples_run(client: AsyncTestClient, monkeypatch: pyt
         failed = await (await fail.kiq()).wait_result(timeout=10)
         with pytest.raises(ValueError, match="no wind"):
             failed.raise_for_error()
+
+
+@pytest.mark.parametrize("ack_type", ["when_received", "when_executed", "when_saved", "manual"])
+async def test_taskiq_result_is_stored_with_every_ack_type(client, ack_type):
+    broker = TrimaranBroker(client.url)
+
+    @broker.task(ack_type=ack_type)
+    async def double(number: int, context: Context = TaskiqDepends()) -> list[int]:  # noqa: B008
+        if ack_type == "manual":
+            await context.ack()
+        return [2 * number, len(await broker.queue.find(context.message.task_id))]
+
+    async with worker(broker):
+        tasks = [await double.kiq(number) for number in range(5)]
+        results = [(await task.wait_result(POLL_S, timeout=10)).return_value for task in tasks]
+        still_queued = int(ack_type in ("when_executed", "when_saved"))
+        assert results == [[2 * number, still_queued] for number in range(5)]
+    assert {queue["backlog"] for queue in (await client.request("GET", "/v1/queues"))["queues"]} == {0}
+
+
+@pytest.mark.parametrize(
+    ("outcome", "error", "text"),
+    [
+        ("x" * 70_000, ResultNotStored, "the limit is 65,536"),
+        (object(), ResultNotStored, "Unable to serialize"),
+        (ValueError("x" * 70_000), TaskFailed, "ValueError"),
+    ],
+    ids=["large", "not JSON", "large error"],
+)
+async def test_taskiq_result_that_cannot_be_stored_ends_once_with_a_reason(client, outcome, error, text):
+    broker = TrimaranBroker(client.url)
+
+    @broker.task
+    async def report() -> Any:
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    async with worker(broker):
+        result = await (await report.kiq()).wait_result(POLL_S, timeout=10)
+        with pytest.raises(error, match=text):
+            result.raise_for_error()
+        assert await broker.queue.peek() == []
+
+
+async def test_taskiq_cancelled_task_has_a_failed_result(client):
+    broker = TrimaranBroker(client.url)
+    task = await broker.register_task(lambda: None, "idle").kiq()
+    await broker.queue.cancel(1)
+    with pytest.raises(TaskFailed, match="cancelled"):
+        (await task.wait_result(timeout=10)).raise_for_error()
+    await broker.shutdown()
+
+
+async def test_taskiq_pickle_serializer_and_retries_work(client):
+    broker = TrimaranBroker(client.url).with_serializer(PickleSerializer()).with_middlewares(SimpleRetryMiddleware())
+    runs = []
+
+    @broker.task(retry_on_error=True)
+    async def stumble(text: str) -> list[str]:
+        runs.append(text)
+        if len(runs) < 3:
+            raise ValueError("no wind")
+        return runs
+
+    async with worker(broker):
+        assert (await (await stumble.kiq("Jörg")).wait_result(POLL_S, timeout=10)).return_value == ["Jörg"] * 3
+
+
+@pytest.mark.parametrize(("prefetch", "grows"), [(20, True), (1, False)])
+async def test_taskiq_prefetch_grows_unless_it_is_one_and_is_released_at_shutdown(client, monkeypatch, prefetch, grows):
+    monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 3600)
+    broker = TrimaranBroker(client.url, prefetch=prefetch)
+    await (await broker.queue.create()).send_batch(["task"] * 500, key="id")
+    listener, leased = broker.listen(), 0
+    for _ in range(150):
+        message = await anext(listener)
+        await broker.result_backend.set_result("id", TaskiqResult(is_err=False, return_value=1, execution_time=0))
+        await message.ack()
+        await broker.queue.flush()
+        leased = max(leased, (await broker.queue.info())["leased"])
+    assert leased > 50 if grows else leased <= 2
+    await listener.aclose()
+    await broker.shutdown()
+    info = await client.queue("taskiq").info()
+    assert (info["ready"], info["leased"]) == (350, 0)
+
+
+async def test_taskiq_worker_uses_the_lease_of_its_queue(client):
+    broker = TrimaranBroker(client.url)
+    await (await broker.queue.create(lease=600)).send("task")
+    listener = broker.listen()
+    await anext(listener)
+    await client.advance_time(500)
+    assert [item["state"] for item in await broker.queue.peek()] == ["leased"]
+    await listener.aclose()
+    await broker.shutdown()

@@ -10,7 +10,7 @@ import sys
 import typing
 from inspect import Parameter
 
-PRIVATE_MODULES = ("api", "cluster", "storage", "cli", "node", "client", "__main__")
+PRIVATE_MODULES = ("api", "cluster", "storage", "cli", "node", "client", "adapters", "__main__")
 """`trimaran.client` is public only through the names that `trimaran` exports."""
 PUBLIC_NAME = re.compile(r"[a-zA-Z]\w*|__(init|call|a?enter|a?exit|a?iter|a?next|await)__")
 

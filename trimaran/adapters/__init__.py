@@ -1,0 +1,1 @@
+"""Internal parts of the adapters for Celery, dramatiq, taskiq and Django."""
