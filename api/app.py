@@ -38,6 +38,7 @@ from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.queue_table import TABLES, QueueTables
 from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
+from trimaran.api.stream.streams import STREAMS, Streams
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
@@ -74,6 +75,7 @@ def application(
     app.on_cleanup.append(lambda _: history.close())
     app[SIGN_INS] = FailedSignIns()
     app[METER] = Meter(settings.gateway)
+    app[STREAMS] = Streams(app)
     app[metrics.CACHE] = metrics.Cache()
     app[PUBLIC_URL] = public = PublicUrl(settings.public_url)
     app[DESCRIPTION] = partial(_openapi, public.prefix)
@@ -96,7 +98,7 @@ class HttpServer:
         """With a `certificate`, serve only HTTPS."""
         app = application(client, settings, outer_middlewares)
         self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
-        self.keys = app[KEYS]
+        self.keys, self._streams = app[KEYS], app[STREAMS]
         # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
         shortcuts = Shortcuts((lambda _: None) if outer_middlewares else shortcut_for, settings.request_bytes_max)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)
@@ -130,6 +132,8 @@ class HttpServer:
             self._certificate_watch.cancel()
             await self._port.close(LINGER_S)
         self._drain.begin()
+        self._streams.announce_drain()
         if isinstance(self._runner.server, GuardedServer) and self._runner.server.clients:
             await self._drain.linger()
+        await self._streams.close()
         await self._runner.cleanup()

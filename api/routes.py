@@ -26,6 +26,7 @@ from trimaran.api.native import (
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, flow, holders, problems, search
+from trimaran.api.stream import endpoint as stream_endpoint
 
 ROUTES: tuple[Route, ...] = (
     # Routes are matched in this order, so the most frequent come first.
@@ -60,8 +61,11 @@ ROUTES: tuple[Route, ...] = (
 SERVED = (
     *ROUTES,
     *(route._replace(method="HEAD") for route in ROUTES if route.method == "GET" and route.right is not Right.RECEIVE),
+    stream_endpoint.ROUTE,
 )
-"""`ROUTES`, and HEAD for each GET that changes nothing: GET /receive_message takes a message."""
+"""`ROUTES`; HEAD for each GET that changes nothing (GET /receive_message takes a message); and the stream, which
+OpenAPI cannot describe.
+"""
 
 RIGHTS = {(route.method, route.path): route.right for route in SERVED}
 """The minimum right that each route requires."""

@@ -69,6 +69,10 @@ class GatewayMetrics(msgspec.Struct):
     refusals: dict[str, int] = {}
     connections: int = 0
     waiting: int = 0
+    streams: int = 0
+    subscriptions: int = 0
+    stream_deliveries: int = 0
+    stream_closes: dict[int, int] = {}
 
 
 class PeerMetrics(msgspec.Struct):

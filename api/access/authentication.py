@@ -118,6 +118,13 @@ def authorize_grant(grant: Grant, operation: _O, *, local: bool = False) -> _O:
     return grant.bound(operation)
 
 
+def no_key() -> Problem:
+    """Return the problem for a stream that needs an access key and has none."""
+    return _unauthorized(
+        "The stream has no access key.", "Send an Authorization header with the upgrade, or an auth frame first."
+    )
+
+
 def revoked() -> Problem:
     """Return the problem for a request whose key was revoked while it waited."""
     return _unauthorized("The access key was revoked.")

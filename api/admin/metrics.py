@@ -296,6 +296,22 @@ class Scrape:
             ("gateway", "route"),
             durations,
         )
+        yield from self._streams()
+
+    def _streams(self) -> Iterator[Metric]:
+        streams = _family("trimaran_streams", "Open streams.", "gateway")
+        subscriptions = _family("trimaran_stream_subscriptions", "Subscriptions on open streams.", "gateway")
+        deliveries = _counter("trimaran_stream_deliveries", "Messages pushed to subscriptions.", "gateway")
+        closes = _counter(
+            "trimaran_stream_closes", "Closed streams, by close code. 1006 is a lost connection.", "gateway", "code"
+        )
+        for name, own in sorted(self.gateways.items()):
+            streams.add_metric([name], own.streams)
+            subscriptions.add_metric([name], own.subscriptions)
+            deliveries.add_metric([name], own.stream_deliveries)
+            for code, count in own.stream_closes.items():
+                closes.add_metric([name, str(code)], count)
+        yield from (streams, subscriptions, deliveries, closes)
 
     def _scrub(self) -> Iterator[Metric]:
         own = next((node.scrub for node in self.status.nodes if node.name == self.node), None)

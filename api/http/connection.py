@@ -7,7 +7,7 @@ import ipaddress
 import socket
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, cast
 
@@ -24,7 +24,7 @@ from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
 from trimaran.api.http.hot_path import Shortcut, is_exactly, raw_response
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.meter import ABANDONED
-from trimaran.api.http.problem import CONTENT_TYPE, Problem, from_http_exception, invalid, to_problem
+from trimaran.api.http.problem import CONTENT_TYPE, SERVER, Problem, from_http_exception, invalid, to_problem
 from trimaran.api.http.request import READ_METHODS, RESPONSE_HEADERS, encode
 from trimaran.cluster.runtime.time_slices import time_slice
 
@@ -52,6 +52,14 @@ reconnect.
 """
 
 
+class Upgrade(web.StreamResponse):
+    """A 101 response. Once it has been sent, `protocol` takes over the connection."""
+
+    def __init__(self, protocol: asyncio.Protocol, headers: Mapping[str, str]) -> None:
+        super().__init__(status=101, headers={"Connection": "upgrade", "Server": SERVER, **headers})
+        self.protocol = protocol
+
+
 class Connection(RequestHandler):
     """Extends aiohttp's protocol for one connection.
 
@@ -64,6 +72,7 @@ class Connection(RequestHandler):
         *("_unchecked_bytes", "_unread_bytes", "reservation"),
         *("_hot_task", "_is_parser_idle", "_last_data", "_pending_data"),
         *("_body", "_handler_task", "_is_half_closed", "_is_responding", "_received_s", "_response_count"),
+        "_successor",
     )
 
     def __init__(self, server: GuardedServer, **options: Any) -> None:
@@ -85,6 +94,8 @@ class Connection(RequestHandler):
         """Whether all data given to the parser has been responded to, so that the parser may be bypassed. aiohttp
         itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
         """
+        self._successor: asyncio.Protocol | None = None
+        """The protocol that gets all events after an upgrade. This object then only counts the connection."""
         self._hot_task: asyncio.Task[None] | None = None
         self._head_timer: asyncio.TimerHandle | None = None
         self._write_timer: asyncio.TimerHandle | None = None
@@ -117,10 +128,13 @@ class Connection(RequestHandler):
         if not data:  # aiohttp calls this to resume parsing
             super().data_received(data)
             return
-        self._received_s = self._loop.time()
         if self._encrypted and not self._has_large_buffers and len(data) > LARGE_READ_BYTES:
             self._has_large_buffers = True
             self._server.large_tls_buffers += 1
+        if self._successor is not None:
+            self._successor.data_received(data)
+            return
+        self._received_s = self._loop.time()
         if self._hot_task is not None:
             self._buffer_pending(data)
             return
@@ -335,7 +349,9 @@ class Connection(RequestHandler):
         self._is_responding = True
         result = await super().finish_response(request, resp, start_time)
         self._is_responding = False
-        if self._last_data and resp.keep_alive and is_exactly(self._last_data, request):
+        if isinstance(resp, Upgrade) and not result[1]:
+            self._upgrade(resp.protocol)
+        elif self._last_data and resp.keep_alive and is_exactly(self._last_data, request):
             self._is_parser_idle = True
             if isinstance(request, web.Request) and resp.status < 300:
                 self._server.shortcuts.learn(self._remote, self._last_data, request)
@@ -346,14 +362,30 @@ class Connection(RequestHandler):
             self._check_buffered(0)
         return result
 
+    def _upgrade(self, successor: asyncio.Protocol) -> None:
+        """Pass the connection to another protocol, and let aiohttp's tasks end without closing it."""
+        if self.transport is None or self._is_half_closed or self._force_close or self._messages or self._paused:
+            self.force_close()
+            return
+        _cancel(self._head_timer)
+        self.keep_alive(False)
+        self._successor, self._force_close = successor, True
+        successor.connection_made(self.transport)
+
     def pause_writing(self) -> None:
         """The client has stopped reading: abort the connection unless it resumes within the body timeout."""
+        if self._successor is not None:
+            self._successor.pause_writing()
+            return
         super().pause_writing()
         assert self.transport is not None
         self._write_timer = self._loop.call_later(self._write_timeout_s, self.transport.abort)
 
     def resume_writing(self) -> None:
         """The client is reading again: cancel that deadline."""
+        if self._successor is not None:
+            self._successor.resume_writing()
+            return
         super().resume_writing()
         _cancel(self._write_timer)
 
@@ -364,6 +396,9 @@ class Connection(RequestHandler):
         if self._hot_task is not None:
             self._hot_task.cancel()
             self._hot_task = None
+        if self._successor is not None:
+            successor, self._successor = self._successor, None
+            successor.connection_lost(None)
         super().connection_lost(exc)
         self._messages.clear()  # they refer to this connection, and only the garbage collector would free the cycle
         self._body = EMPTY_PAYLOAD

@@ -101,8 +101,14 @@ class DecoderProcess:
 
         Raises the function's `Problem`, `Refusal` or msgspec error, and `ClusterError` if the process exits.
         """
+        return await self.read_for(reservation_of(request).account, kind, function, data, *extra)
+
+    async def read_for(
+        self, account: str, kind: type[_T], function: Callable[..., Any], data: bytes, *extra: str
+    ) -> _T:
+        """Like `read`, for the caller with this account in the memory budget."""
         call = msgspec.msgpack.encode([f"{function.__module__}:{function.__qualname__}", *extra])
-        account_lock = self._account_locks.setdefault(reservation_of(request).account, asyncio.Lock())
+        account_lock = self._account_locks.setdefault(account, asyncio.Lock())
         async with account_lock:
             # If the client disconnects, the exchange must still finish, or the pipes would get out of step.
             task = asyncio.create_task(self._exchange(call, data))

@@ -132,6 +132,10 @@ class Reservation:
             self._pool, self.size = pool, size
         return found
 
+    def sibling(self) -> Reservation:
+        """Return a further, empty reservation that is charged to the same account."""
+        return Reservation(self._budget, self.account)
+
     def claim(self, key_id: str) -> None:
         """Charge the request to a provisional account for this address and key, until its signature is verified."""
         self.transfer_to(f"{self.address} {key_id}")

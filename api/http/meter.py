@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
@@ -26,7 +27,8 @@ class Meter:
     def __init__(self, name: str = "gateway-0") -> None:
         self.name = name
         self.process = ProcessMeter()
-        self.connections = 0
+        self.connections = self.streams = self.subscriptions = self.stream_deliveries = 0
+        self.stream_closes: Counter[int] = Counter()
         self._requests: dict[str, dict[int, int]] = {}
         self._durations: dict[str, Histogram] = {}
         self._refusals: dict[str, int] = {}
@@ -52,6 +54,10 @@ class Meter:
             self._refusals.copy(),
             self.connections,
             waiting,
+            self.streams,
+            self.subscriptions,
+            self.stream_deliveries,
+            dict(self.stream_closes),
         )
 
 

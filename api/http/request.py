@@ -205,11 +205,16 @@ async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) ->
     wanted = kind if form == JSON else packed
     if len(data) <= INLINE_BYTES:
         return parse(data, wanted, form)
+    return await parse_large(request.app, reservation_of(request).account, data, wanted, form)
+
+
+async def parse_large(app: web.Application, account: str, data: bytes, kind: type[_W], form: str) -> _W:
+    """Like `parse`, for more than `INLINE_BYTES`. `account` is the caller's account in the memory budget."""
     if is_slow_to_decode(data, in_json=form == JSON):
-        name = f"{wanted.__module__}:{wanted.__qualname__}"
-        decoded = await request.app[DECODER].read(request, wanted, parse_as, data, name, form)
+        name = f"{kind.__module__}:{kind.__qualname__}"
+        decoded = await app[DECODER].read_for(account, kind, parse_as, data, name, form)
     else:
-        decoded = parse(data, wanted, form)
+        decoded = parse(data, kind, form)
     await asyncio.sleep(0)  # yield between decoding and handling, which are both slow for a large body
     return decoded
 
@@ -323,9 +328,14 @@ def idempotency_key(request: web.Request) -> str | None:
     if header is None:
         return None
     key = header[1:-1] if len(header) > 1 and header[0] == header[-1] == '"' else header
-    if not _IDEMPOTENCY_KEY.fullmatch(key):
-        raise invalid("Idempotency-Key", "1 to 255 visible ASCII characters are needed", "Send a UUID.", 255)
+    check_idempotency_key(key, "Idempotency-Key")
     return key
+
+
+def check_idempotency_key(key: str, field: str) -> None:
+    """Raise `Problem` unless `key` is a valid idempotency key."""
+    if not _IDEMPOTENCY_KEY.fullmatch(key):
+        raise invalid(field, "1 to 255 visible ASCII characters are needed", "Send a UUID.", 255)
 
 
 class KeyScope:
@@ -337,6 +347,13 @@ class KeyScope:
         self._target = f"{request.method} {request.path}\n".encode()
         event = [f"{name.lower()}: {value}\n" for name, value in request.headers.items() if name[:3].lower() == "ce-"]
         self._event = "".join(sorted(event)).encode(errors="surrogateescape")
+
+    @classmethod
+    def of_post(cls, path: str) -> KeyScope:
+        """Return the scope of a POST to `path` without CloudEvents headers."""
+        scope = cls.__new__(cls)
+        scope._target, scope._event = f"POST {path}\n".encode(), b""
+        return scope
 
     def name(self, key: str, owner: str) -> bytes:
         """Hash the key together with the method, the path and `owner`, the access key."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 import random
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import groupby, islice
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -26,8 +26,11 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.endpoint import ACTION, TRACE_HEADER
 from trimaran.api.aws.sqs.message_format import TRACE
 from trimaran.api.http.meter import ABANDONED, PROBLEM
+from trimaran.api.http.problem import Problem
 from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM, TRACESTATE, TRACESTATE_FORM
+from trimaran.api.stream.callers import TRACER
 from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.runtime.process import RateLimitedWarning
 from trimaran.storage.block import StoredMessage, messages_in
@@ -117,7 +120,7 @@ class Spans:
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Trace a request, whether it succeeds, fails or is cancelled."""
         began_ns, last, response = time.time_ns(), _LastOperation(), None
-        token = _last_operation.set(last)
+        token, request[TRACER] = _last_operation.set(last), self.trace_frame
         try:
             response = await handler(request)
             return response
@@ -128,6 +131,33 @@ class Spans:
                 if response is not None and response.status < 300 and last.reply is not None:
                     self._record_waits(last.destination, last.reply, links)
             last.reply = None  # timers created during the request keep its context, and would keep the bodies alive
+
+    async def trace_frame(self, name: str, traceparent: str, tracestate: str, work: Awaitable[Any]) -> Any:
+        """Trace a request on a stream, or a receive for its subscriptions."""
+        began_ns, last, failure = time.time_ns(), _LastOperation(), None
+        token = _last_operation.set(last)
+        try:
+            return await work
+        except Problem as problem:
+            failure = problem.slug, problem.status
+            raise
+        except ClusterError:
+            failure = "cluster-trouble", 503
+            raise
+        finally:
+            _last_operation.reset(token)
+            parent, links = read_parent(traceparent, "", tracestate), []
+            if self._is_sampled(parent) and self._take_token():
+                attributes = _messaging_attributes(last.destination) if last.destination else {}
+                attributes |= {"error.type": failure[0]} if failure else {}
+                span = self._tracer.start_span(name, _context(parent), SpanKind.SERVER, attributes, start_time=began_ns)
+                if failure and failure[1] >= 500:
+                    span.set_status(StatusCode.ERROR)
+                span.end()
+                links = [Link(span.get_span_context())]
+            if failure is None and last.reply is not None:
+                self._record_waits(last.destination, last.reply, links)
+            last.reply = None
 
     def _record_request(
         self, request: web.Request, response: web.StreamResponse | None, destination: str, began_ns: int

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Annotated
 
@@ -17,7 +17,7 @@ from trimaran.api.http.request import choice, path_number, queue_name, read_eith
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.native.message_options import read_runs
-from trimaran.api.native.submit import ENVELOPE_BYTES, query, submit
+from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, query, submit
 from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_query
 from trimaran.storage.block import encode_block
@@ -26,6 +26,7 @@ from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, Sample
+from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
 
 DRY_RUN_MESSAGES_MAX = 10
@@ -118,21 +119,37 @@ class DryRunOut(msgspec.Struct):
 async def publish_messages(request: web.Request) -> web.Response:
     """Publish a message or an atomic batch, or do a dry run."""
     topic, is_dry_run = queue_name(request, "topic"), choice(request, "dry_run", "false", "true") == "true"
-    batch, place = await _publications(request)
-    attach_trace(trace_of(request), batch)
+    params = await read_either(request, PublishIn, PackedPublishIn)
+    if not is_dry_run:
+        return respond(request, await publish(partial(submit, request), topic, params, trace_of(request)), 201)
+    _, keys, encoded, _ = _encode(params, trace_of(request))
+    return await _preview(request, topic, [Sample(key, *each) for key, each in zip(keys, encoded, strict=True)])
+
+
+def _encode(
+    params: PublishIn | PackedPublishIn, trace: Mapping[str, str]
+) -> tuple[str, list[str], list[tuple[bytes, bytes]], list[Run]]:
+    """Return the template of the messages' JSON paths, their routing keys, their stored forms and their options."""
+    batch, place = _publications(params)
+    attach_trace(trace, batch)
     places = [place.format(position=position) for position in range(len(batch))]
     keys = [_routing_key(each.routing_key, f"{at}.routing_key") for each, at in zip(batch, places, strict=True)]
     encoded = [
         encode_message(message, at, routing_key) for message, at, routing_key in zip(batch, places, keys, strict=True)
     ]
-    runs = read_runs(batch, places)
-    if is_dry_run:
-        return await _preview(request, topic, [Sample(key, *each) for key, each in zip(keys, encoded, strict=True)])
+    return place, keys, encoded, read_runs(batch, places)
+
+
+async def publish(
+    submit_operation: Submit, topic: str, params: PublishIn | PackedPublishIn, trace: Mapping[str, str]
+) -> PublishedOut:
+    """Publish a request's messages. `trace` has the attributes to add to messages without a trace context."""
+    place, keys, encoded, runs = _encode(params, trace)
     block = encode_block(encoded)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES - sum(map(len, keys)):
         raise too_large(OPERATION_BYTES_MAX)
-    operation = Publish(topic, len(batch), keys if any(keys) else [], runs)
-    outcome = (await submit(request, operation, block, as_problem=partial(_problem, place=place))).outcome
+    operation = Publish(topic, len(encoded), keys if any(keys) else [], runs)
+    outcome = (await submit_operation(operation, block, as_problem=partial(_problem, place=place))).outcome
     at = timestamp(outcome.at_ms)
     messages = [
         RoutedOut(outcome.message_id + position, at, _placed(outcome.routed, position))
@@ -140,7 +157,7 @@ async def publish_messages(request: web.Request) -> web.Response:
     ]
     for position, original in originals_of(outcome).items():
         messages[position] = RoutedOut(original.message_id, timestamp(original.at_ms), messages[position].queues, True)
-    return respond(request, PublishedOut(messages), 201)
+    return PublishedOut(messages)
 
 
 async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> web.Response:
@@ -170,9 +187,8 @@ async def get_routes(request: web.Request) -> web.Response:
 _Publications = Sequence[PublicationIn | PackedPublicationIn]
 
 
-async def _publications(request: web.Request) -> tuple[_Publications, str]:
+def _publications(params: PublishIn | PackedPublishIn) -> tuple[_Publications, str]:
     """Return the request's messages, and the template of their JSON paths."""
-    params = await read_either(request, PublishIn, PackedPublishIn)
     if params.messages is UNSET:
         return [params], "$"
     if params.routing_key or any(getattr(params, name, UNSET) is not UNSET for name in MessageIn.__struct_fields__):

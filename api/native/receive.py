@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
 from functools import partial
 from typing import Annotated, Any, NotRequired, TypedDict
 
@@ -10,21 +10,35 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Right
 from trimaran.api.http.decoder import INLINE_BYTES
-from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.drain import DRAIN, Drain
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Id, Time, describe, text
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
-from trimaran.api.http.request import RequestBody, media_type, queue_name, read, respond, wants_msgpack
+from trimaran.api.http.problem import Problem
+from trimaran.api.http.request import (
+    KeyScope,
+    RequestBody,
+    idempotency_key,
+    media_type,
+    queue_name,
+    read,
+    read_bytes,
+    respond,
+    wants_msgpack,
+)
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, FilterTimeoutOut, filter_timeout, read_consumer_filter
 from trimaran.api.native.message_format import MessageOut, decode_message, unquote_json
 from trimaran.api.native.message_options import check_text, options_out
 from trimaran.api.native.receipts import Lease, new_token, receipt_prefix
-from trimaran.api.native.submit import submit
+from trimaran.api.native.settle import AckIn, ResultOut, ResultsOut, ack
+from trimaran.api.native.submit import RequestKey, Submitter
 from trimaran.api.openapi.route import KEY, Route
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import messages_in
 from trimaran.storage.filters.filter import FilterScope
@@ -32,15 +46,13 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, WAIT
 from trimaran.storage.operations.receive import Receive, Received
 
 Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the consumer.", least=0)]
+ACK_APPLIED_MS = 1000
+"""A receive that waits this long is still waiting when the acks that it carries are applied."""
 
 
-class ReceiveIn(RequestBody):
-    """A request for messages."""
+class ConsumerIn(RequestBody):
+    """The fields that a receive shares with a stream's subscription."""
 
-    max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX, description="The maximum number of messages.")] = 1
-    wait_ms: (
-        Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX, description="Defaults to the queue's wait_ms.")] | UnsetType
-    ) = UNSET
     lease_ms: Lease | UnsetType = UNSET
     consumer: Consumer = ""
     filter: FilterIn | UnsetType = UNSET
@@ -48,6 +60,22 @@ class ReceiveIn(RequestBody):
     body_json: Annotated[
         bool, describe("Return bodies that are valid JSON as values, in `body_json`. Not available in MessagePack.")
     ] = False
+
+
+class ReceiveIn(ConsumerIn):
+    """A request for messages."""
+
+    max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX, description="The maximum number of messages.")] = 1
+    wait_ms: (
+        Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX, description="Defaults to the queue's wait_ms.")] | UnsetType
+    ) = UNSET
+    ack: Annotated[
+        list[str], msgspec.Meta(max_length=BATCH_MESSAGES_MAX, description="Receipts of this queue to ack first.")
+    ] = []
+
+    def members(self) -> int:
+        """Count the most common fields."""
+        return (self.max != 1) + (self.wait_ms is not UNSET) + bool(self.ack)
 
 
 class DeliveredOut(MessageOut):
@@ -63,6 +91,7 @@ class ReceivedOut(TypedDict):
     """The received messages, in delivery order. The list is empty if none became available in time."""
 
     messages: list[DeliveredOut]
+    ack_results: NotRequired[Annotated[list[ResultOut], describe("The result for each receipt in `ack`.")]]
     indexing: NotRequired[
         Annotated[bool, describe("The filter has not been applied to all messages yet. Receive again.")]
     ]
@@ -71,41 +100,92 @@ class ReceivedOut(TypedDict):
 
 
 async def receive_messages(request: web.Request) -> web.Response:
-    """Receive and lease messages."""
+    """Receive and lease messages, and optionally ack earlier ones."""
     name, params = queue_name(request), await read(request, ReceiveIn)
-    poll = partial(
-        request.config_dict[DRAIN].poll, receive_of(name, params, media_type(request)), partial(submit, request)
-    )
-    return respond(request, await receive(poll, params, reservation_of(request), raw=wants_msgpack(request)))
+    operation, key = receive_of(name, params, media_type(request)), idempotency_key(request)
+    keyed = None if key is None else (KeyScope(request), key, await read_bytes(request))
+    submitter, drain = Submitter(request.app, request[GRANT]), request.config_dict[DRAIN]
+    raw = wants_msgpack(request)
+    return respond(request, await receive(submitter, keyed, drain, operation, params, reservation_of(request), raw=raw))
 
 
-def receive_of(queue: str, params: ReceiveIn, form: str) -> Receive:
+def receive_of(queue: str, params: ConsumerIn, form: str) -> Receive:
     """Build the operation for a request whose media type is `form`. Raises `Problem`."""
     lease_ms = 0 if params.lease_ms is UNSET else params.lease_ms
     check_text(params.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
-    wait_ms = -1 if params.wait_ms is UNSET else params.wait_ms
+    count, wait_ms = 1, -1
+    if isinstance(params, ReceiveIn):
+        count, wait_ms = params.max, -1 if params.wait_ms is UNSET else params.wait_ms
     filter_json = read_consumer_filter(form, params.filter, params.filter_on)
-    return Receive(queue, params.max, lease_ms, new_token(), wait_ms, params.consumer, filter_json, params.filter_on)
+    return Receive(queue, count, lease_ms, new_token(), wait_ms, params.consumer, filter_json, params.filter_on)
 
 
 async def receive(
-    poll: Callable[[], Awaitable[Reply[Received]]], params: ReceiveIn, reservation: Reservation, *, raw: bool
+    submitter: Submitter,
+    keyed: RequestKey | None,
+    drain: Drain,
+    operation: Receive,
+    params: ReceiveIn,
+    reservation: Reservation,
+    *,
+    raw: bool,
 ) -> object:
     """Poll for messages if the memory budget allows it, and return the response document.
 
     `raw`: the response format supports bytes.
     """
     check_capacity(reservation)
-    outcome, block = await poll()
+    about: dict[str, Any] = {}
+    if params.ack:
+        (outcome, block), acked = await _poll_and_ack(submitter, keyed, drain, operation, params.ack, reservation)
+        about["ack_results"] = acked.results
+    else:
+        outcome, block = await drain.poll(operation, partial(submitter.submit, reservation, keyed))
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
     if params.body_json and not raw:
         await unquote_json(messages)
-    about: dict[str, Any] = {"indexing": True, "sifting": True} if outcome.indexing else {}
+    if outcome.indexing:
+        about |= {"indexing": True, "sifting": True}
     if outcome.timed_out_id:
         about["given_up"] = filter_timeout(outcome.timed_out_id)
     if len(block) > INLINE_BYTES and not raw:
         return await encode_list("messages", messages, about)
     return {"messages": messages, **about}
+
+
+async def _poll_and_ack(
+    submitter: Submitter,
+    keyed: RequestKey | None,
+    drain: Drain,
+    operation: Receive,
+    receipts: list[str],
+    reservation: Reservation,
+) -> tuple[Reply[Received], ResultsOut]:
+    """Submit a receive and its acks together, so that they share a log entry."""
+    later = submitter.already_counted()
+    # The acks are remembered under a key of their own, bound to the receipts alone: a retry may change its wait.
+    ack_key = None if keyed is None else (keyed[0], f"{keyed[1]}\nack", msgspec.msgpack.encode(receipts))
+    submit_ack = partial(later.submit, reservation, ack_key)
+    acking = asyncio.create_task(ack(submit_ack, operation.queue, AckIn(receipts), later.client))
+    acking.add_done_callback(lambda task: task.cancelled() or task.exception())
+    reply = None
+    try:
+        reply = await drain.poll(operation, partial(submitter.submit, reservation, keyed))
+        acked = await acking
+        if not reply.outcome.deliveries and operation.wait_ms < ACK_APPLIED_MS:
+            # The leader may have looked before it applied the acks, which can make messages available.
+            reply = await later.submit(reservation, keyed, msgspec.structs.replace(operation, wait_ms=0))
+    except BaseException as error:
+        if reply is not None and keyed is None:
+            later.client.release_messages(operation, reply.outcome)
+        if isinstance(error, Problem):
+            acking.cancel()  # if the receive was not authorized, the acks have not started yet
+        if isinstance(error, ClusterError):
+            raise ClusterError("unknown", error.detail) from None
+        raise
+    finally:
+        del acking  # a failed task refers to this frame through its traceback
+    return reply, acked
 
 
 def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[str, Any]]:

@@ -112,8 +112,16 @@ async def ack(submit_operation: Submit, queue: str, params: AckIn, client: Clust
 async def nack_messages(request: web.Request) -> web.Response:
     """Nack messages, so that they are delivered again."""
     name, params = queue_name(request), await read(request, NackIn)
+    idempotency_key(request)
+    return respond(request, await nack(partial(submit, request), name, params, request.config_dict[CLIENT]))
+
+
+async def nack(submit_operation: Submit, queue: str, params: NackIn, client: ClusterClient) -> ResultsOut:
+    """Nack the messages of a request."""
     check_nack(params, "$")
-    return await _settle(request, params.receipts, "nacked", partial(nack_of, name, params))
+    parsed = read_receipts(params.receipts)
+    stale = await settle(submit_operation, parsed.claims, partial(nack_of, queue, params), client)
+    return _results(params.receipts, parsed, stale, "nacked")
 
 
 def check_nack(params: NackIn, place: str) -> None:
@@ -132,7 +140,15 @@ def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
 async def extend_leases(request: web.Request) -> web.Response:
     """Extend the leases of messages."""
     name, params = queue_name(request), await read(request, ExtendIn)
-    return await _settle(request, params.receipts, "extended", partial(extend_of, name, params))
+    idempotency_key(request)
+    return respond(request, await extend(partial(submit, request), name, params, request.config_dict[CLIENT]))
+
+
+async def extend(submit_operation: Submit, queue: str, params: ExtendIn, client: ClusterClient) -> ResultsOut:
+    """Extend the leases of a request's messages."""
+    parsed = read_receipts(params.receipts)
+    stale = await settle(submit_operation, parsed.claims, partial(extend_of, queue, params), client)
+    return _results(params.receipts, parsed, stale, "extended")
 
 
 def ack_of(queue: str, params: AckIn, claims: list[Claim]) -> Ack:
@@ -158,15 +174,6 @@ def _by_id(params: AckIn | ExtendIn) -> dict[int, str]:
             )
         notes[positions[0]] = note
     return notes
-
-
-async def _settle(
-    request: web.Request, receipts: list[str], done: _Done, operation: Callable[[list[Claim]], Ack | Nack | Extend]
-) -> web.Response:
-    parsed = read_receipts(receipts)
-    idempotency_key(request)  # validate the header even if no operation is submitted
-    stale = await settle(partial(submit, request), parsed.claims, operation, request.config_dict[CLIENT])
-    return respond(request, _results(receipts, parsed, stale, done))
 
 
 def _results(receipts: list[str], parsed: ParsedReceipts, stale: set[tuple[int, int]], done: _Done) -> ResultsOut:

@@ -33,7 +33,11 @@ class _Shortcut:
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
         self.route, self.media_type = route_of(request), response_type(request)
-        self._queue, self._form, self._submitter = queue_name(request), media_type(request), Submitter(request)
+        self._queue, self._form, self._submitter = (
+            queue_name(request),
+            media_type(request),
+            Submitter(request.app, request[GRANT]),
+        )
         self._client, self._drain, self._scope = request.app[CLIENT], request.app[DRAIN], KeyScope(request)
         self._access_index, self.account = request[GRANT].access_index, request[GRANT].owner
 
@@ -56,8 +60,8 @@ class _Receive(_Shortcut):
     def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._queue, params, self._form)
-        poll = partial(self._drain.poll, operation, self._submit(key, body, reservation))
-        return receive.receive(poll, params, reservation, raw=self.media_type == MSGPACK)
+        keyed, raw = (self._scope, key, body) if key else None, self.media_type == MSGPACK
+        return receive.receive(self._submitter, keyed, self._drain, operation, params, reservation, raw=raw)
 
 
 class _Ack(_Shortcut):

@@ -38,6 +38,8 @@ from trimaran.storage.operations.refusals import Refused
 CLIENT = web.AppKey("client", ClusterClient)
 ENVELOPE_BYTES = 1024
 """Bytes reserved for the parts of an operation other than its block: names, digests and headers."""
+RequestKey = tuple[KeyScope, str, bytes]
+"""A request's Idempotency-Key: its scope, the key, and the request body."""
 
 
 class Submit(Protocol):
@@ -57,33 +59,34 @@ class Submit(Protocol):
 class Submitter:
     """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
 
-    __slots__ = ("_client", "_grant", "_keys", "_timeout_ms")
+    __slots__ = ("_app", "_grant", "_keys", "_timeout_ms", "client")
 
-    def __init__(self, request: web.Request) -> None:
-        app, self._grant = request.app, request[GRANT]
-        self._client, self._keys, self._timeout_ms = app[CLIENT], app[KEYS], app[SETTINGS].request_timeout_ms
+    def __init__(self, app: web.Application, grant: Grant) -> None:
+        self._app, self._grant = app, grant
+        self.client, self._keys, self._timeout_ms = app[CLIENT], app[KEYS], app[SETTINGS].request_timeout_ms
+
+    def already_counted(self) -> Submitter:
+        """Return a submitter for further operations of a request that has been counted for rate quotas."""
+        return self if self._grant.throttle is None else Submitter(self._app, _counted(self._grant))
 
     def submit(
         self,
         reservation: Reservation,
-        keyed: tuple[KeyScope, str, bytes] | None,
+        keyed: RequestKey | None,
         operation: Returns[OutcomeT],
         block: bytes = b"",
         *,
         piece: int = 0,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply[OutcomeT]]:
-        """Like `submit`, for a later request from the same client.
-
-        `keyed` is the request's Idempotency-Key as (scope, key, request body), or None if it has none.
-        """
+        """Like `submit`, for any request from this client. `keyed` is None without an Idempotency-Key."""
         operation = authorize_grant(_counted(self._grant) if piece else self._grant, operation)
         old = None
         if keyed is not None:
             (scope, key, body), owner = keyed, self._grant.owner
             fingerprint = scope.fingerprint(body)
             operation = _keyed(operation, scope.name(_key_of(key, piece), owner), fingerprint, owner)
-            if self._client.has_old_idempotency_keys and not piece:
+            if self.client.has_old_idempotency_keys and not piece:
                 old = scope.name(key, ""), fingerprint
         return self.execute(reservation, operation, block, as_problem, old)
 
@@ -101,15 +104,15 @@ class Submitter:
         """
         if old is not None and isinstance(operation, Keyed):
             new = operation.key, operation.fingerprint
-            name, fingerprint = await choose_digests(self._client, new, old, self._timeout_ms)
+            name, fingerprint = await choose_digests(self.client, new, old, self._timeout_ms)
             operation = msgspec.structs.replace(operation, key=name, fingerprint=fingerprint)
-        reply = await self._client.submit(operation, block, timeout_ms=self._timeout_ms)
+        reply = await self.client.submit(operation, block, timeout_ms=self._timeout_ms)
         if type(reply.outcome) is Refused:
             raise as_problem(reply.outcome)
         if self._grant.key is not None and await self._keys.withhold_if_revoked(self._grant, operation, reply.outcome):
             raise revoked()
         if len(reply.block) > UNCOUNTED_BYTES:
-            reserve_for_reply(reservation, reply, self._client, operation)
+            reserve_for_reply(reservation, reply, self.client, operation)
         return reply  # type: ignore[return-value]  # not a refusal: see above
 
 
@@ -143,7 +146,9 @@ async def submit(
             old = KeyScope(request).name(key, ""), fingerprint
     if len(block) > INLINE_BYTES:
         await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
-    return await Submitter(request).execute(reservation_of(request), operation, block, as_problem, old)
+    return await Submitter(request.app, request[GRANT]).execute(
+        reservation_of(request), operation, block, as_problem, old
+    )
 
 
 def _counted(grant: Grant) -> Grant:

@@ -21,9 +21,13 @@ https://www.w3.org/TR/trace-context/#tracestate-limits
 def trace_of(request: web.Request) -> dict[str, str]:
     """Return the request's trace context as attributes. An invalid traceparent is ignored, as the standard requires."""
     parent = request.headers.get("traceparent")
-    if parent is None or not TRACEPARENT_FORM.fullmatch(parent):
+    return {} if parent is None else trace_attributes(parent, ",".join(request.headers.getall("tracestate", [])))
+
+
+def trace_attributes(parent: str, state: str) -> dict[str, str]:
+    """Return a traceparent and a tracestate as attributes, without those that are invalid."""
+    if not TRACEPARENT_FORM.fullmatch(parent):
         return {}
-    state = ",".join(request.headers.getall("tracestate", []))
     return {TRACEPARENT: parent, **({TRACESTATE: state} if TRACESTATE_FORM.fullmatch(state) else {})}
 
 

@@ -1,0 +1,87 @@
+"""The identity that streams share: an access key, or an address while the cluster has no keys."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from aiohttp import web
+
+from trimaran.api.access.authentication import no_key, revoked
+from trimaran.api.access.key_cache import KEYS
+from trimaran.api.access.rights import Grant
+from trimaran.api.http.memory_budget import Reservation
+from trimaran.api.http.meter import METER
+from trimaran.api.http.problem import Problem, to_problem
+from trimaran.api.native.submit import CLIENT, Submitter
+from trimaran.api.stream.websocket import CloseCode
+
+if TYPE_CHECKING:
+    from trimaran.api.stream.acks import AckBatch
+    from trimaran.api.stream.channel import Channel
+    from trimaran.api.stream.subscriptions import Pool
+
+Tracer = Callable[[str, str, str, Awaitable[Any]], Awaitable[Any]]
+"""Runs a request in a span, given its name, traceparent and tracestate."""
+TRACER = web.RequestKey[Tracer]("tracer")
+"""Set on the upgrade request if tracing is enabled."""
+_T = TypeVar("_T")
+
+
+class Caller:
+    """The streams of one identity on this gateway, and the pools and ack batches that they share."""
+
+    def __init__(
+        self,
+        app: web.Application,
+        grant: Grant,
+        reservation: Reservation,
+        start: Callable[[Coroutine[Any, Any, None]], object],
+    ) -> None:
+        """`reservation` is empty, and names the caller's account. `start` runs a task: see `Streams.start`."""
+        self.app, self.client, self.meter, self.start = app, app[CLIENT], app[METER], start
+        self.grant, self.submitter, self.reservation = grant, Submitter(app, grant), reservation
+        self.tracer: Tracer | None = None
+        self.streams: set[Channel] = set()
+        self.pools: dict[object, Pool] = {}
+        self.acks: dict[str, AckBatch] = {}
+        self.subscriptions = 0
+
+    def is_current(self) -> bool:
+        """Whether keys and quotas are known to be unchanged since the grant was made. If not, call `refresh`."""
+        index = self.client.access_index()
+        return index is not None and index == self.grant.access_index
+
+    async def refresh(self) -> None:
+        """Renew the grant, or close the caller's streams and raise `Problem`. Also raises `ClusterError`."""
+        cache, key = self.app[KEYS], self.grant.key
+        key_set = await cache.current()
+        if key is None:
+            problem = no_key() if key_set.keys else None
+        else:
+            key = await cache.find(key.id, key_set) if key.id in key_set.keys else None
+            problem = None if key is not None and key == self.grant.key else revoked()
+        if problem is not None:
+            for stream in list(self.streams):
+                stream.close(CloseCode.UNAUTHORIZED, problem)
+            raise problem
+        self.grant = Grant(key, None, key_set.throttle, key_set.changed_index)
+        self.submitter = Submitter(self.app, self.grant)
+
+    def traced(self, route: str, work: Awaitable[_T], parent: str = "", state: str = "") -> Awaitable[_T]:
+        """Wrap a request in a span if tracing is enabled."""
+        return work if self.tracer is None else self.tracer(route, parent, state, work)
+
+    def refuse(self, route: str, error: Exception, started_s: float) -> dict[str, Any]:
+        """Count a failed request, and return the payload of its error frame."""
+        problem = to_problem(error, route)
+        self.meter.record_refusal(problem.slug)
+        self.meter.record_request(route, problem.status, time.monotonic() - started_s)
+        delay_s = retry_after_s(problem)
+        return problem.document | {"retry_after_ms": 1000 * delay_s} if delay_s else problem.document
+
+
+def retry_after_s(problem: Problem) -> int:
+    """Return the Retry-After that the problem has in HTTP, or 0."""
+    return int(problem.headers.get("Retry-After", problem.status == 503))

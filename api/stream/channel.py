@@ -1,0 +1,281 @@
+"""The connection under a stream: flow control in both directions, memory accounting, pings and closing."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, cast
+
+from trimaran.api.http.connection import CLOSE_DELAY_S
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
+from trimaran.api.http.problem import Problem, to_problem
+from trimaran.api.http.request import HttpSettings
+from trimaran.api.stream.frames import PING_INTERVAL_MS, REQUESTS_MAX, Encoding, Frame
+from trimaran.api.stream.websocket import (
+    BINARY,
+    CLOSE,
+    CONTINUATION,
+    PING,
+    PONG,
+    CloseCode,
+    Reader,
+    StreamError,
+    encode_message,
+    violation,
+)
+from trimaran.cluster.runtime.time_slices import time_slice
+
+REQUEST_OVERHEAD_BYTES = 2048
+"""Memory that a request in flight takes besides its body: its task, its operation and their bookkeeping."""
+IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
+"""Memory of the requests in flight at which the gateway stops reading a stream."""
+UNSENT_BYTES_MAX = 256 * 1024
+"""Unsent output at which the gateway stops reading a stream, because further requests would only add to it."""
+SILENT_INTERVALS_MAX = 3
+
+
+class Channel(asyncio.Protocol, ABC):
+    """Exchanges frames with one client. The frames that one event-loop iteration writes form one WebSocket message.
+
+    `is_congested` is set while the client reads more slowly than the gateway writes.
+    """
+
+    def __init__(self, encoding: Encoding, reservation: Reservation, settings: HttpSettings) -> None:
+        self.encoding, self._settings = encoding, settings
+        self.is_open = self.is_congested = False
+        self.in_flight = self._in_flight_bytes = 0
+        self.heard_s = time.monotonic()
+        self._input, self._output = reservation.sibling(), reservation.sibling()
+        self._reader = Reader(UNCOUNTED_BYTES)
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport
+        self._unsent: list[tuple[str, int, Any]] = []
+        self._is_reading, self._is_flush_due, self._is_over_budget = True, False, False
+        self._is_lost = self._is_suspended = self._was_pinged = False
+        self._deferred: asyncio.Task[None] | None = None
+        """Continues with the buffered input in the next time slice."""
+        self._timer: asyncio.TimerHandle | None = None
+        """The deadline for the client to read; after the close frame, for it to disconnect."""
+
+    @abstractmethod
+    def handle(self, batch: list[Frame]) -> None:
+        """Start the work for the frames of one message. Raises `StreamError`."""
+
+    @abstractmethod
+    def on_congestion_changed(self) -> None:
+        """React to a change of `is_congested`."""
+
+    @abstractmethod
+    def on_closed(self, code: CloseCode) -> None:
+        """Release the stream's resources. This is called once."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Take over the connection."""
+        self._transport, self.is_open = cast(asyncio.Transport, transport), True
+
+    def admit(self, account: str, message_bytes_max: int) -> None:
+        """Charge the stream's memory to an authenticated caller's account, and allow larger messages."""
+        self._input.transfer_to(account)
+        self._output.transfer_to(account)
+        self._reader.bytes_max = message_bytes_max
+
+    # --- input --------------------------------------------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        """Handle the messages that are complete, as far as the limits allow."""
+        if self.is_open:
+            self._reader.buffer += data
+            self._read()
+        elif data[0] & 0x0F == CLOSE and len(data) > 1 and len(data) == 6 + (data[1] & 0x7F):
+            self._transport.close()  # the response to our close frame; in any other case `_timer` ends the wait
+
+    def suspend(self, *, is_suspended: bool) -> None:
+        """Stop or continue handling input."""
+        self._is_suspended = is_suspended
+        if not is_suspended:
+            self._read()
+
+    def begin_request(self, body_bytes: int) -> None:
+        """Count a request as in flight."""
+        self.in_flight += 1
+        self._in_flight_bytes += body_bytes + REQUEST_OVERHEAD_BYTES
+
+    def end_request(self, body_bytes: int) -> None:
+        """Count a request as finished. The next flush releases its memory and continues reading."""
+        self.in_flight -= 1
+        self._in_flight_bytes -= body_bytes + REQUEST_OVERHEAD_BYTES
+        self._schedule_flush()
+
+    def _is_blocked(self) -> bool:
+        return (
+            self._is_suspended
+            or self.in_flight >= REQUESTS_MAX
+            or self._in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+            or (self._is_over_budget and self.in_flight > 0)
+            or self._output.size >= UNSENT_BYTES_MAX
+            or len(self._unsent) >= REQUESTS_MAX
+        )
+
+    def _read(self) -> None:
+        """Handle buffered input, then update its reservation and decide whether to read more from the socket."""
+        reader, is_incomplete = self._reader, False
+        try:
+            while self.is_open and reader.buffer and self._deferred is None and not self._is_blocked():
+                if time_slice.is_used_up():
+                    self._deferred = self._loop.create_task(self._read_later())
+                elif (message := reader.read()) is None:
+                    is_incomplete = True
+                    break
+                else:
+                    self._on_message(*message)
+        except StreamError as error:
+            self.close(error.code, error.problem)
+        except Exception as error:  # an unhandled exception in a callback would terminate the gateway
+            self.close(CloseCode.INTERNAL_ERROR, to_problem(error, "STREAM"))
+        self._reserve_input()
+        if self._is_lost:
+            if self._deferred is None:
+                self._end(CloseCode.CONNECTION_LOST)
+        elif self.is_open:
+            has_backlog = not is_incomplete and len(reader.buffer) > UNCOUNTED_BYTES
+            self._set_reading(not has_backlog)
+
+    async def _read_later(self) -> None:
+        await time_slice.wait_for_next()
+        self._deferred = None
+        self._read()
+
+    def _reserve_input(self) -> None:
+        """Charge the input to the budget. Beyond it, wait for the requests in flight, or close if there are none."""
+        size = self._reader.size + self._in_flight_bytes
+        self._is_over_budget = (size > UNCOUNTED_BYTES or self._input.size > 0) and not self._input.resize(size)
+        if not self._is_over_budget:
+            return
+        if self.in_flight:
+            self._input.resize(size, force=True)
+        else:
+            self.close(CloseCode.TRY_AGAIN, self._input.refusal())
+
+    def _set_reading(self, is_reading: bool) -> None:
+        if is_reading != self._is_reading and not self._transport.is_closing():
+            self._is_reading = is_reading
+            if is_reading:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+
+    def _on_message(self, opcode: int, payload: bytearray) -> None:
+        if opcode == CONTINUATION:
+            return
+        self.heard_s, self._was_pinged = time.monotonic(), False
+        if opcode <= BINARY:
+            self.handle(self.encoding.read(opcode, payload))
+        elif opcode == PING:
+            self._write(PONG, bytes(payload))
+        elif opcode == CLOSE:
+            self.close(CloseCode.NORMAL)
+            self._transport.close()
+
+    def check_silence(self, now_s: float) -> None:
+        """Ping a client that has been silent, and close the stream if it stays so."""
+        intervals = (now_s - self.heard_s) * 1000 / PING_INTERVAL_MS
+        if intervals >= SILENT_INTERVALS_MAX and not self._is_blocked():
+            detail = f"The client sent nothing, not even a pong, for {SILENT_INTERVALS_MAX * PING_INTERVAL_MS} ms."
+            self.close(CloseCode.SILENT, violation(CloseCode.SILENT, detail).problem)
+        elif intervals >= 1 and not self._was_pinged:
+            self._was_pinged = True
+            self._write(PING, b"")
+
+    # --- output -------------------------------------------------------------------------------------------------------
+
+    def write(self, kind: str, frame_id: int, payload: Any) -> None:
+        """Send a frame at the end of this event-loop iteration."""
+        if self.is_open:
+            self._unsent.append((kind, frame_id, payload))
+            self._schedule_flush()
+
+    def _schedule_flush(self) -> None:
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        self.write_now()
+        if self._reader.buffer or self._input.size:
+            self._read()
+
+    def write_now(self) -> None:
+        """Send the frames that have been written so far."""
+        if self._unsent:
+            frames, self._unsent = self._unsent, []
+            self._write(self.encoding.opcode, self.encoding.encode(frames))
+
+    def _write(self, opcode: int, payload: bytes) -> None:
+        if not self._is_lost and not self._transport.is_closing():
+            self._transport.write(encode_message(opcode, payload))
+            if self.is_congested:
+                self._output.resize(self._transport.get_write_buffer_size(), force=True)
+
+    def pause_writing(self) -> None:
+        """The client has stopped reading: close the stream unless it resumes within the body timeout."""
+        self.is_congested = True
+        self._output.resize(self._transport.get_write_buffer_size(), force=True)
+        if self.is_open:
+            self._set_timer(self._settings.body_timeout_ms / 1000, self._close_unread)
+            self.on_congestion_changed()
+
+    def resume_writing(self) -> None:
+        """The client is reading again."""
+        self.is_congested = False
+        self._output.resize(0)
+        if self.is_open:
+            self._cancel_timer()
+            self.on_congestion_changed()
+            self._schedule_flush()
+
+    def _close_unread(self) -> None:
+        detail = f"The client did not read for {self._settings.body_timeout_ms} ms."
+        self.close(CloseCode.NOT_READING, violation(CloseCode.NOT_READING, detail).problem)
+
+    # --- closing ------------------------------------------------------------------------------------------------------
+
+    def close(self, code: CloseCode, problem: Problem | None = None) -> None:
+        """Send the reason and the close frame. Further input is discarded for a while, so that they arrive."""
+        if not self.is_open:
+            return
+        if problem is not None:
+            self.write("closing", 0, problem.document)
+        self.write_now()
+        self._write(CLOSE, code.to_bytes(2) + (b"" if problem is None else problem.slug.encode()))
+        self._end(code)
+        if not self._is_lost:
+            self._set_reading(True)
+            self._set_timer(CLOSE_DELAY_S, self._transport.abort)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End the stream. Messages that only wait for a time slice are still handled: they may have the last acks."""
+        self._is_lost = True
+        self._cancel_timer()
+        self._output.resize(0)
+        if self._deferred is None:
+            self._end(CloseCode.CONNECTION_LOST)
+
+    def _end(self, code: CloseCode) -> None:
+        """Stop handling frames. The requests in flight finish, and keep their memory reserved until then."""
+        if self.is_open:
+            self.is_open, self._reader = False, Reader(0)
+            self._unsent.clear()
+            self._input.resize(self._in_flight_bytes, force=True)
+            self.on_closed(code)
+
+    def _set_timer(self, delay_s: float, callback: Callable[[], None]) -> None:
+        self._cancel_timer()
+        self._timer = self._loop.call_later(delay_s, callback)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

@@ -1,0 +1,147 @@
+"""The frames that clients send, the two encodings, and the protocol's limits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from trimaran.api.http.request import JSON, MSGPACK
+from trimaran.api.native.receive import ConsumerIn
+from trimaran.api.stream.websocket import BINARY, TEXT, CloseCode, violation
+
+MESSAGE_BYTES_MAX = 1024 * 1024
+"""Size limit of a client's WebSocket message. Splitting one into frames blocks the event loop for a few ms."""
+FRAMES_MAX = 1000
+REQUESTS_MAX = 1024
+"""Requests in flight at which the gateway stops reading a stream."""
+SUBSCRIPTIONS_MAX = 1000
+CREDIT_MAX = 10_000
+PING_INTERVAL_MS = 15_000
+"""Silence after which a client is pinged. This is well below the usual idle timeout of proxies."""
+LIMITS = {
+    "message_bytes_max": MESSAGE_BYTES_MAX,
+    "frames_max": FRAMES_MAX,
+    "requests_max": REQUESTS_MAX,
+    "subscriptions_max": SUBSCRIPTIONS_MAX,
+    "credit_max": CREDIT_MAX,
+    "ping_interval_ms": PING_INTERVAL_MS,
+}
+_ECHO_CHARACTERS_MAX = 200
+
+FrameId = Annotated[int, msgspec.Meta(ge=0, le=2**53 - 1)]
+
+
+class Options(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """The equivalents of a request's HTTP headers."""
+
+    idempotency_key: str | None = None
+    traceparent: str = ""
+    tracestate: str = ""
+
+
+class Credentials(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """An access key."""
+
+    key_id: str
+    secret: str
+
+
+class _Frame(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, tag=str.lower):
+    id: FrameId
+
+
+class Auth(_Frame):
+    """Authenticates the stream."""
+
+    credentials: Credentials
+
+
+class Request(_Frame):
+    """The equivalent of a POST to the queue or topic `name`."""
+
+    name: str
+    body: msgspec.Raw
+    options: Options | None = None
+
+
+class Send(Request):
+    """Sends messages."""
+
+
+class Publish(Request):
+    """Publishes messages."""
+
+
+class Ack(Request):
+    """Acks messages."""
+
+
+class Nack(Request):
+    """Nacks messages."""
+
+
+class Extend(Request):
+    """Extends leases."""
+
+
+class Subscribe(_Frame):
+    """Starts a subscription with the frame's id. `body` is a `SubscribeIn`."""
+
+    queue: str
+    body: msgspec.Raw
+
+
+class Credit(_Frame):
+    """Raises or lowers a subscription's credit."""
+
+    subscription: FrameId
+    change: int
+
+
+class Unsubscribe(_Frame):
+    """Ends a subscription."""
+
+    subscription: FrameId
+
+
+class SubscribeIn(ConsumerIn):
+    """The body of `Subscribe`."""
+
+    credit: Annotated[int, msgspec.Meta(ge=0)] = 1
+
+
+Frame = Auth | Send | Publish | Ack | Nack | Extend | Subscribe | Credit | Unsubscribe
+
+
+class Encoding(NamedTuple):
+    """A subprotocol: the media type of its bodies, and the opcode of its WebSocket messages."""
+
+    form: str
+    opcode: int
+    decode: Callable[[bytes | bytearray], list[Frame]]
+    encode: Callable[[Any], bytes]
+
+    def read(self, opcode: int, payload: bytes | bytearray) -> list[Frame]:
+        """Decode a WebSocket message. The bodies of its frames stay encoded. Raises `StreamError`."""
+        if opcode != self.opcode:
+            expected = "text" if self.opcode == TEXT else "binary"
+            raise violation(CloseCode.WRONG_MESSAGE_TYPE, f"This stream's subprotocol uses {expected} messages.")
+        try:
+            frames = self.decode(payload)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            detail = f"A message is not an array of frames: {str(error)[:_ECHO_CHARACTERS_MAX]}"
+            raise violation(CloseCode.MALFORMED, detail) from None
+        if len(frames) > FRAMES_MAX:
+            raise violation(CloseCode.TOO_LARGE, f"A WebSocket message may have at most {FRAMES_MAX} frames.")
+        return frames
+
+
+DEFAULT_SUBPROTOCOL = "trimaran.v1.json"
+SUBPROTOCOLS = {
+    DEFAULT_SUBPROTOCOL: Encoding(JSON, TEXT, msgspec.json.Decoder(list[Frame]).decode, msgspec.json.encode),
+    "trimaran.v1.msgpack": Encoding(
+        MSGPACK, BINARY, msgspec.msgpack.Decoder(list[Frame]).decode, msgspec.msgpack.encode
+    ),
+}

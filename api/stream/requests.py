@@ -1,0 +1,108 @@
+"""Runs the frames that have an HTTP equivalent, with the functions that the routes call."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import Any
+
+from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.http.request import (
+    JSON,
+    KeyScope,
+    check_idempotency_key,
+    check_queue,
+    parse,
+    parse_large,
+    too_large,
+)
+from trimaran.api.native import publish, send, settle
+from trimaran.api.native.tracing import trace_attributes
+from trimaran.api.stream import frames
+from trimaran.api.stream.callers import Caller
+from trimaran.api.stream.channel import Channel
+from trimaran.cluster.runtime.time_slices import time_slice
+
+_NO_OPTIONS = frames.Options()
+
+
+class _Kind:
+    """A type of request: its label in metrics and traces, and the path, status and body types of its HTTP route."""
+
+    def __init__(self, name: str, path: str, status: int, in_json: Any, packed: Any = None) -> None:
+        self.route, self.path, self.status = f"STREAM {name}", path, status
+        self.resource = "topic" if "topics" in path else "queue"
+        self.in_json, self.packed = in_json, packed or in_json
+
+
+_KINDS: dict[type[frames.Request], _Kind] = {
+    frames.Send: _Kind("send", "/v1/queues/{}/messages", 201, send.SendIn, send.PackedSendIn),
+    frames.Publish: _Kind("publish", "/v1/topics/{}/messages", 201, publish.PublishIn, publish.PackedPublishIn),
+    frames.Ack: _Kind("ack", "/v1/queues/{}/ack", 200, settle.AckIn),
+    frames.Nack: _Kind("nack", "/v1/queues/{}/nack", 200, settle.NackIn),
+    frames.Extend: _Kind("extend", "/v1/queues/{}/extend", 200, settle.ExtendIn),
+}
+
+
+def start_request(caller: Caller, channel: Channel, frame: frames.Request, bytes_max: int) -> None:
+    """Run a request in a task, which writes the response. `bytes_max` is the node's size limit for a request."""
+    body = bytes(frame.body)  # a copy, so that a slow request does not keep its whole message in memory
+    channel.begin_request(len(body))
+    options = frame.options or _NO_OPTIONS
+    caller.start(_respond(caller, channel, _KINDS[type(frame)], frame.id, frame.name, body, options, bytes_max))
+
+
+async def _respond(
+    caller: Caller,
+    channel: Channel,
+    kind: _Kind,
+    frame_id: int,
+    name: str,
+    body: bytes,
+    options: frames.Options,
+    bytes_max: int,
+) -> None:
+    started_s = time.monotonic()
+    try:
+        if time_slice.is_used_up():
+            await time_slice.wait_for_next()
+        if not caller.is_current():
+            await caller.refresh()
+        work = _execute(caller, channel.encoding.form, kind, name, body, options, bytes_max)
+        document = await caller.traced(kind.route, work, options.traceparent, options.tracestate)
+    except Exception as error:
+        channel.write("error", frame_id, caller.refuse(kind.route, error, started_s))
+    else:
+        caller.meter.record_request(kind.route, kind.status, time.monotonic() - started_s)
+        if frame_id:
+            channel.write("ok", frame_id, document)
+    finally:
+        channel.end_request(len(body))
+
+
+async def _execute(
+    caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.Options, bytes_max: int
+) -> object:
+    check_queue(name, kind.resource, kind.resource)
+    if len(body) > (limit := min(bytes_max, kind.in_json.encoded_bytes_max)):
+        raise too_large(limit)
+    wanted = kind.in_json if form == JSON else kind.packed
+    if len(body) <= INLINE_BYTES:
+        params = parse(body, wanted, form)
+    else:
+        params = await parse_large(caller.app, caller.reservation.account, body, wanted, form)
+    keyed = None
+    if (key := options.idempotency_key) is not None:
+        check_idempotency_key(key, "idempotency_key")
+        keyed = KeyScope.of_post(kind.path.format(name)), key, body
+    submit = partial(caller.submitter.submit, caller.reservation, keyed)
+    trace = trace_attributes(options.traceparent, options.tracestate) if options.traceparent else {}
+    if kind.in_json is send.SendIn:
+        return await send.send(submit, name, *send.batch_of(params), trace)
+    if kind.in_json is publish.PublishIn:
+        return await publish.publish(submit, name, params, trace)
+    if kind.in_json is settle.AckIn:
+        return await settle.ack(submit, name, params, caller.client)
+    if kind.in_json is settle.NackIn:
+        return await settle.nack(submit, name, params, caller.client)
+    return await settle.extend(submit, name, params, caller.client)

@@ -1,0 +1,184 @@
+"""One stream: its authentication, its subscriptions, and the dispatch of its frames."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from aiohttp import web
+
+from trimaran.api.access.authentication import forbidden, no_key, sign_in
+from trimaran.api.access.rights import Grant, Need, Right
+from trimaran.api.http.memory_budget import reservation_of
+from trimaran.api.http.problem import Problem, invalid, to_problem
+from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_queue, parse, too_large
+from trimaran.api.native.receive import receive_of
+from trimaran.api.stream import frames
+from trimaran.api.stream.acks import add_to_batch
+from trimaran.api.stream.callers import Caller
+from trimaran.api.stream.channel import Channel
+from trimaran.api.stream.requests import start_request
+from trimaran.api.stream.subscriptions import Source, Subscription, join_pool
+from trimaran.api.stream.websocket import CloseCode, StreamError
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.operations.queues import GetQueue
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from trimaran.api.stream.streams import Streams
+
+SUBSCRIBE = "STREAM subscribe"
+SHUTTING_DOWN = "this node is shutting down"
+
+
+class Stream(Channel):
+    """A client's stream. It has no `caller` until it is authenticated."""
+
+    def __init__(self, streams: Streams, request: web.Request, encoding: frames.Encoding, grant: Grant | None) -> None:
+        """`grant` is None if the client must authenticate with its first frame."""
+        super().__init__(encoding, reservation_of(request), request.app[SETTINGS])
+        self._streams, self.opened_s = streams, time.monotonic()
+        self.address = reservation_of(request).address
+        self.caller: Caller | None = None
+        self.subscriptions: dict[int, Subscription] = {}
+        self._upgrade: tuple[web.Request, Grant | None] | None = request, grant
+        """The upgrade request, which is kept only until the stream is authenticated."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Send the hello."""
+        super().connection_made(transport)
+        assert self._upgrade is not None
+        request, grant = self._upgrade
+        self.write("hello", 0, {"authenticated": grant is not None, "limits": frames.LIMITS})
+        self._streams.add(self)
+        if grant is not None and self.is_open:
+            self._authenticate(request, grant)
+
+    def _authenticate(self, request: web.Request, grant: Grant) -> None:
+        self._upgrade, self.caller = None, self._streams.caller_for(request, grant)
+        self.caller.streams.add(self)
+        self.admit(self.caller.reservation.account, frames.MESSAGE_BYTES_MAX)
+
+    def handle(self, batch: list[frames.Frame]) -> None:
+        """See `Channel`."""
+        caller = self.caller
+        if caller is None:
+            if not batch or type(batch[0]) is not frames.Auth:
+                raise StreamError(CloseCode.UNAUTHORIZED, no_key())
+            self.suspend(is_suspended=True)
+            self._streams.start(self._sign_in(batch[0], batch[1:]))
+            return
+        for frame in batch:
+            if type(frame) is frames.Credit:
+                subscription = self.subscriptions.get(frame.subscription)
+                if subscription is not None:
+                    subscription.change_credit(frame.change)
+                if frame.id:
+                    self.write("ok", frame.id, {"credit": 0 if subscription is None else subscription.credit})
+            elif isinstance(frame, frames.Request):
+                if self._streams.is_closing:
+                    error = ClusterError("not_done", SHUTTING_DOWN)
+                    self.write("error", frame.id, caller.refuse("STREAM", error, time.monotonic()))
+                elif type(frame) is not frames.Ack or not add_to_batch(caller, self, frame):
+                    start_request(caller, self, frame, self._settings.request_bytes_max)
+            elif type(frame) is frames.Subscribe:
+                self._subscribe(caller, frame)
+            else:
+                if type(frame) is frames.Unsubscribe and frame.subscription in self.subscriptions:
+                    self.subscriptions[frame.subscription].end()
+                if frame.id:
+                    self.write("ok", frame.id, {})
+
+    async def _sign_in(self, frame: frames.Auth, following: list[frames.Frame]) -> None:
+        try:
+            if self._upgrade is None:  # the stream has closed
+                return
+            request, _ = self._upgrade
+            key = await sign_in(request, frame.credentials.key_id, frame.credentials.secret)
+            if self.is_open:
+                self._authenticate(request, Grant(key))  # the first request confirms the key with the cluster
+                self.handle([frame, *following])
+                self.suspend(is_suspended=False)
+        except Exception as error:
+            problem = to_problem(error, "STREAM auth")
+            self.write("error", frame.id, problem.document)
+            self.close(CloseCode.UNAUTHORIZED if problem.status == 401 else CloseCode.TRY_AGAIN, problem)
+
+    def _subscribe(self, caller: Caller, frame: frames.Subscribe) -> None:
+        """Register a subscription at once, so that the next frames can refer to it, and check it in a task."""
+        try:
+            if self._streams.is_draining:
+                raise ClusterError("not_done", SHUTTING_DOWN)
+            if not frame.id or frame.id in self.subscriptions:
+                raise invalid("id", "a subscription needs an id that is not 0 and not in use", "Choose another id.")
+            if len(self.subscriptions) >= frames.SUBSCRIPTIONS_MAX:
+                raise _too_many_subscriptions("A stream", frames.SUBSCRIPTIONS_MAX)
+            if len(frame.body) > REQUEST_BODY_BYTES_MAX:
+                raise too_large(REQUEST_BODY_BYTES_MAX)
+            check_queue(frame.queue, "queue")
+            params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)
+        except (Problem, ClusterError) as error:
+            self.write("error", frame.id, caller.refuse(SUBSCRIBE, error, time.monotonic()))
+            return
+        subscription = Subscription(self, self.subscriptions, frame.id, params.credit)
+        self.begin_request(len(frame.body))
+        caller.start(self._start_subscription(caller, subscription, frame.queue, params, len(frame.body)))
+
+    async def _start_subscription(
+        self, caller: Caller, subscription: Subscription, queue: str, params: frames.SubscribeIn, body_bytes: int
+    ) -> None:
+        started_s, form = time.monotonic(), self.encoding.form
+        try:
+            if time_slice.is_used_up():
+                await time_slice.wait_for_next()
+            if not caller.is_current():
+                await caller.refresh()
+            if not caller.grant.allows(need := Need(Right.RECEIVE, queue)):
+                raise forbidden(caller.grant, need)
+            source = Source(receive_of(queue, params, form), form == MSGPACK, params.body_json)
+            lookup = caller.submitter.submit(caller.reservation, None, GetQueue(queue))
+            settings = (await caller.traced(SUBSCRIBE, lookup)).outcome.settings
+            self._check_capacity(caller)
+        except Exception as error:
+            subscription.end()
+            self.write("error", subscription.id, caller.refuse(SUBSCRIBE, error, started_s))
+        else:
+            caller.meter.record_request(SUBSCRIBE, 200, time.monotonic() - started_s)
+            self.write("ok", subscription.id, {})
+            if subscription.is_active:
+                join_pool(caller, subscription, source, may_share=not (settings.fifo or settings.fair))
+        finally:
+            self.end_request(body_bytes)
+
+    def _check_capacity(self, caller: Caller) -> None:
+        """Raise `Problem` if there are too many subscriptions. One can cost as much as a connection's long poll."""
+        limit = self._settings.connections_max
+        if caller.subscriptions >= limit:
+            raise _too_many_subscriptions("One access key on this node", limit)
+        if caller.meter.subscriptions >= 2 * limit:
+            raise _too_many_subscriptions("This node", 2 * limit)
+
+    def end_subscriptions(self) -> None:
+        """End all subscriptions without notifying the client."""
+        for subscription in list(self.subscriptions.values()):
+            subscription.end()
+
+    def on_congestion_changed(self) -> None:
+        """Pause or continue the deliveries."""
+        for subscription in self.subscriptions.values():
+            subscription.change_credit(0)
+
+    def on_closed(self, code: CloseCode) -> None:
+        """See `Channel`."""
+        self._upgrade = None
+        self.end_subscriptions()
+        self._streams.remove(self, code)
+
+
+def _too_many_subscriptions(holder: str, limit: int) -> Problem:
+    detail, remedy = f"{holder} may have {limit} subscriptions.", "End some, or use another stream or node."
+    return Problem(
+        429, "too-many-subscriptions", "There are too many subscriptions", detail, limit=limit, remedy=remedy
+    )

@@ -1,0 +1,142 @@
+"""A gateway's open streams: their periodic checks, and their part in the graceful shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any
+
+from aiohttp import web
+
+from trimaran.api.access.authentication import no_key
+from trimaran.api.access.rights import Grant
+from trimaran.api.http.connection import CLOSE_DELAY_S
+from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.memory_budget import reservation_of
+from trimaran.api.http.meter import METER
+from trimaran.api.http.problem import Problem
+from trimaran.api.http.request import SETTINGS
+from trimaran.api.stream.callers import TRACER, Caller
+from trimaran.api.stream.websocket import CloseCode
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.runtime.time_slices import time_slice
+
+if TYPE_CHECKING:
+    from trimaran.api.stream.stream import Stream
+
+CHECK_S = 1.0
+"""How often idle streams are checked for silence and for revoked keys."""
+SILENCE_CHECK_ROUNDS = 3
+"""Only every third check looks at each stream, which takes milliseconds if there are thousands."""
+
+
+class Streams:
+    """The streams of one gateway, and their callers."""
+
+    def __init__(self, app: web.Application) -> None:
+        self._app, self._meter, self._settings = app, app[METER], app[SETTINGS]
+        self.open: set[Stream] = set()
+        self.is_draining = self.is_closing = False
+        """Whether subscriptions are refused, and whether all requests are."""
+        self._callers: dict[object, Caller] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._checks: asyncio.Task[None] | None = None
+        self._refreshing: dict[Caller, asyncio.Task[None]] = {}
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run `work`, which must handle all its errors, in a task that the shutdown waits for."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def add(self, stream: Stream) -> None:
+        """Register a new stream."""
+        self.open.add(stream)
+        self._meter.streams += 1
+        if self.is_draining:
+            stream.write("draining", 0, {})
+            stream.close(CloseCode.DRAINING)
+        elif self._checks is None:
+            self._checks = asyncio.get_running_loop().create_task(self._check_periodically())
+
+    def remove(self, stream: Stream, code: CloseCode) -> None:
+        """Forget a closed stream, and its caller if it was the last."""
+        self.open.remove(stream)
+        self._meter.streams -= 1
+        self._meter.stream_closes[int(code)] += 1
+        if (caller := stream.caller) is not None:
+            caller.streams.remove(stream)
+            if not caller.streams:
+                del self._callers[caller.grant.key or caller.reservation.account]
+
+    def caller_for(self, request: web.Request, grant: Grant) -> Caller:
+        """Return the caller of an authenticated upgrade request."""
+        reservation = reservation_of(request).sibling()
+        reservation.transfer_to(grant.owner or reservation_of(request).address)
+        identity = grant.key or reservation.account
+        caller = self._callers.get(identity)
+        if caller is None:
+            confirmed = grant if grant.error is None else Grant(grant.key)
+            caller = self._callers[identity] = Caller(self._app, confirmed, reservation, self.start)
+            caller.tracer = request.get(TRACER)
+        return caller
+
+    async def _check_periodically(self) -> None:
+        rounds = 0
+        while self.open:
+            await asyncio.sleep(CHECK_S)
+            rounds += 1
+            self.check_callers()
+            if rounds % SILENCE_CHECK_ROUNDS == 0:
+                await self.check_silence(time.monotonic())
+        self._checks = None
+
+    def check_callers(self) -> None:
+        """Close the streams whose keys are no longer valid, even if they are idle."""
+        for caller in self._callers.values():
+            if not caller.is_current() and caller.client.access_index() is not None and caller not in self._refreshing:
+                self._refreshing[caller] = self.start(self._refresh(caller))
+
+    async def _refresh(self, caller: Caller) -> None:
+        with contextlib.suppress(Problem, ClusterError):  # the streams are closed, or the next check tries again
+            await caller.refresh()
+        del self._refreshing[caller]
+
+    async def check_silence(self, now_s: float) -> None:
+        """Ping or close silent streams, and close those that have not authenticated in time."""
+        opened_before_s = now_s - self._settings.header_timeout_ms / 1000
+        for stream in list(self.open):
+            if time_slice.is_used_up():
+                await time_slice.wait_for_next()
+            if stream.caller is None and stream.opened_s < opened_before_s:
+                stream.close(CloseCode.UNAUTHORIZED, no_key())
+            elif stream.is_open:
+                stream.check_silence(now_s)
+
+    def announce_drain(self) -> None:
+        """Ask the clients to move to another node, and end their subscriptions."""
+        self.is_draining = True
+        for stream in self.open:
+            stream.write("draining", 0, {})
+            stream.end_subscriptions()
+
+    async def close(self) -> None:
+        """Refuse further requests, wait for those in flight, and close all streams."""
+        self.is_closing = True
+        if self._checks is not None:
+            self._checks.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=self._settings.request_timeout_ms / 1000)
+        had_streams = bool(self.open)
+        for stream in list(self.open):
+            stream.close(CloseCode.DRAINING)
+        if had_streams:  # closing a socket with unread input could discard the last responses
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLOSE_DELAY_S):
+                    await self._app[DRAIN].all_closed.wait()
+
+
+STREAMS = web.AppKey("streams", Streams)
