@@ -48,7 +48,7 @@ def test_every_route_has_a_permission() -> None:
 def test_openapi_operations_match_the_routes() -> None:
     routes = {(method.lower(), path) for method, path in all_routes() if method != "HEAD"}
     described = {(method, path) for path, methods in DESCRIBED["paths"].items() for method in methods}
-    assert described == routes
+    assert described == routes - {("get", "/v1/stream")}, "OpenAPI cannot describe a WebSocket"
     assert described >= SEED_PATHS
 
 
