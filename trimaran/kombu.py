@@ -6,179 +6,85 @@ cluster handles delays, expiry and priorities.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
+import re
 import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
-from uuid import uuid4
 
-from amqp.protocol import queue_declare_ok_t
 from kombu.transport import TRANSPORT_ALIASES, virtual
 from kombu.utils.json import dumps, loads
 from kombu.utils.url import parse_url
 
 import trimaran
-from trimaran import APIError, AsyncMessage, Client, NotFound, Queue, Unavailable
+from trimaran import APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
+from trimaran.adapters.amqp_arguments import warn_ignored
+from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
 from trimaran.client.names import KEY_BYTES_MAX, sanitize_name
 from trimaran.client.options import Options
 from trimaran.client.prefetcher import Prefetcher
 
-NO_KEY = "-"
-"""Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
 RETRY_TIMEOUT_S = 10.0
 """How long a request is retried before the error is raised to kombu, which then reconnects."""
-RETENTION_MIN_S = 60
 TRANSIENT = 1
 """The AMQP delivery mode of messages that may be dropped."""
+REPLY_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+"""The name of a reply queue of Celery's `rpc://`. A result for a caller that has exited is dropped."""
 log = logging.getLogger("trimaran")
 
 
-class Channel(virtual.Channel):
+class Channel(Topology):
     """A kombu channel on the Trimaran client. It bypasses kombu's emulation of acks and routing for simpler brokers."""
 
     do_restore = False
 
     def __init__(self, connection: Transport, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
-        self._client = connection.cluster
-        self._prefetcher = Prefetcher(connection.notify)
-        self._prefix: str = connection.client.transport_options.get("queue_name_prefix", "")
+        self._notify = connection.notify
+        self._prefetcher = Prefetcher(self._on_fetched)
         self._consumers: dict[str, str] = {}
         """Queue names by consumer tag."""
         self._callbacks: dict[str, tuple[Callable[[Any], None], bool]] = {}
         """For each queue, its callback and whether messages are acked before the callback runs."""
-        self._temporary: set[str] = set()
-        """Queues that are deleted when their consumer is cancelled."""
+        self._restoring: set[asyncio.Task[None]] = set()
 
     def close(self) -> None:
         """Cancel the consumers, and release all unsettled messages."""
         if not self.closed and self.connection.belongs_to_this_process:
-            for tag in list(self._consumers):
-                self.basic_cancel(tag)
+            self.cancel_consumers()
             LOOP.run(self._prefetcher.close())
         self._consumers.clear()
         super().close()
 
-    # Queues
-
-    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> dict[str, Any]:
-        """Convert kombu's queue options to queue settings, merged with those given in `queue_arguments`."""
-        settings = {name: value for name, value in arguments.items() if not name.startswith("x-")}
-        if lifetimes := [options[name] for name in ("expires", "message_ttl") if options.get(name)]:
-            settings["retention"] = max(min(lifetimes), RETENTION_MIN_S)
-        for name, setting in (("max_length", "messages_max"), ("max_length_bytes", "bytes_max")):
-            if options.get(name):
-                settings |= {setting: options[name], "overflow": "drop_oldest"}
-        return settings
-
-    def queue_declare(
-        self,
-        queue: str = "",
-        passive: bool = False,
-        exclusive: bool = False,
-        auto_delete: bool = False,
-        arguments: dict[str, Any] | None = None,
-        **_: Any,
-    ) -> Any:
-        """Create the queue if it does not exist. An existing queue keeps its settings."""
-        queue = queue or f"amq.gen-{uuid4()}"
-        try:
-            ready = self._queue(queue).info()["ready"]
-        except NotFound:
-            if passive:
-                raise
-            self._queue(queue).create(**arguments or {})
-            ready = 0
-        if ready and exclusive and queue not in self._temporary:  # Discard the messages of a previous owner that died.
-            ready -= self._purge(queue)
-        if exclusive or auto_delete:
-            self._temporary.add(queue)
-        return queue_declare_ok_t(queue, ready, 0)
-
-    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
-        """Delete the queue, and the bindings that this connection declared for it."""
-        if if_empty and self._size(queue):
-            return
-        for binding in list(self.state.queue_bindings(queue)):
-            self.queue_unbind(queue, binding.exchange, binding.routing_key)
-        with suppress(NotFound):
-            self._queue(queue).delete()
-        self._temporary.discard(queue)
-
-    def _size(self, queue: str) -> int:
-        return int(self._queue(queue).info()["ready"])
-
-    def _purge(self, queue: str) -> int:
-        return self._queue(queue).purge()
-
-    def _queue(self, name: str) -> Queue[str]:
-        return self._client.queue(sanitize_name(self._prefix + name), str)
-
-    # Exchanges
-
-    def exchange_declare(
-        self,
-        exchange: str = "",
-        type: str = "direct",  # noqa: A002
-        passive: bool = False,
-        **_: Any,
-    ) -> None:
-        """Create the exchange's topic if it does not exist."""
-        exchange = exchange or f"amq.{type}"
-        self._client.request("GET" if passive else "PUT", self._topic(exchange), None if passive else {})
-        self.state.exchanges[exchange] = {"type": type, "table": []}
-
-    def exchange_delete(self, exchange: str, **_: Any) -> None:
-        """Delete the exchange's topic. Bound queues remain."""
-        with suppress(NotFound):
-            self._client.request("DELETE", self._topic(exchange))
-        self.state.exchanges.pop(exchange, None)
-
-    def queue_bind(
-        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
-    ) -> None:
-        """Subscribe the queue to a routing key, or to all messages if the exchange is a fanout."""
-        exchange = exchange or "amq.direct"
-        is_fanout = self.state.exchanges.get(exchange, {}).get("type") == "fanout"
-        params = {"queue": self._queue(queue).name, "pattern": "#" if is_fanout else routing_key or NO_KEY}
-        self._client.request("PUT", self._subscription(queue, exchange, routing_key), params)
-        self.state.binding_declare(queue, exchange, routing_key, arguments)
-
-    def queue_unbind(
-        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
-    ) -> None:
-        """Delete the subscription that `queue_bind` created."""
-        exchange = exchange or "amq.direct"
-        with suppress(NotFound):
-            self._client.request("DELETE", self._subscription(queue, exchange, routing_key))
-        self.state.binding_delete(queue, exchange, routing_key)
-
-    def _topic(self, exchange: str) -> str:
-        return f"/v1/topics/{sanitize_name(self._prefix + exchange)}"
-
-    def _subscription(self, queue: str, exchange: str, routing_key: str) -> str:
-        return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
-
-    # Messages
+    def cancel_consumers(self) -> None:
+        """Internal: cancel all consumers of this channel."""
+        for tag in list(self._consumers):
+            self.basic_cancel(tag)
 
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
         """Publish to the exchange, or else send to the queue `routing_key`. Returns once the message is durable."""
         self._inplace_augment_message(message, exchange, routing_key)
         body, options = dumps(message), self._options(message)
         if exchange:
+            if has_wildcards(routing_key):
+                options["attributes"] = {LITERAL_KEY: routing_key}
             topic = self._client.topic(sanitize_name(self._prefix + exchange), str)
             topic.publish(body, routing_key=routing_key or NO_KEY, **options)
             return
         try:
             self._queue(routing_key).send(body, **options)
         except NotFound:
-            if message["properties"].get("delivery_mode") != TRANSIENT:
+            properties = message["properties"]
+            is_late_reply = properties.get("correlation_id") and REPLY_QUEUE.fullmatch(routing_key)
+            if properties.get("delivery_mode") != TRANSIENT and (not is_late_reply or "task" in message["headers"]):
                 raise
 
     def _options(self, message: dict[str, Any]) -> Options:
@@ -208,13 +114,37 @@ class Channel(virtual.Channel):
         LOOP.run(self._prefetcher.resume(prefetch_count))
 
     def basic_consume(
-        self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
+        self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **options: Any
     ) -> None:
         """Start fetching messages from a queue for `callback`."""
+        warn_ignored("consumer", options.get("arguments"))
         target = self._queue(queue)
         self._consumers[consumer_tag] = queue
         self._callbacks[target.name] = callback, no_ack
-        LOOP.run(self._prefetcher.add_queue(target.core))
+        LOOP.run(self._prefetcher.add_queue(target.core, self._lease(queue)))
+        if queue in self._temporary:
+            self._delete_at_exit(queue)
+
+    def _on_fetched(self, error: Exception | None) -> None:
+        if isinstance(error, NotFound):
+            task = asyncio.create_task(self._restore())
+            self._restoring.add(task)
+            task.add_done_callback(self._restoring.discard)
+        else:
+            self._notify(error)
+
+    async def _restore(self) -> None:
+        """Bring back a queue that expired although it has a consumer, because this process could not poll it.
+
+        An error would make Celery reconnect, and so release the tasks that it is running.
+        """
+        try:
+            for queue in list(self._consumers.values()):
+                await self._declare_again(queue)
+        except TrimaranError as failure:
+            self._notify(failure)
+        else:
+            await self._prefetcher.resume()
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Stop a consumer, and delete its queue if that is exclusive or auto-delete."""
@@ -227,7 +157,7 @@ class Channel(virtual.Channel):
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Return one message without waiting, or None if the queue is empty."""
-        message = LOOP.run(self._prefetcher.get(self._queue(queue).core))
+        message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
         if message is None:
             return None
         return self._to_kombu(message, no_ack)
@@ -238,6 +168,9 @@ class Channel(virtual.Channel):
         for receipt in list(self._prefetcher.fetched):
             message = self._prefetcher.fetched.pop(receipt, None)
             if message is None:  # An earlier callback cancelled this message's consumer.
+                continue
+            if message.is_lost:  # Another consumer may have it by now.
+                LOOP.start(self._prefetcher.resume())
                 continue
             self._prefetcher.unsettled[receipt] = message
             count += 1
@@ -264,8 +197,15 @@ class Channel(virtual.Channel):
         return converted
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
-        """Ack a message. As in AMQP, this does not wait for a response. Concurrent acks are batched."""
-        self._settle(delivery_tag, AsyncMessage.ack)
+        """Ack a message, and with `multiple` all that this channel delivered before it.
+
+        As in AMQP, this does not wait for a response. Concurrent acks are batched.
+        """
+        receipts = [delivery_tag]
+        if multiple and delivery_tag in (delivered := list(self._prefetcher.unsettled)):
+            receipts = delivered[: delivered.index(delivery_tag) + 1]
+        for receipt in receipts:
+            self._settle(receipt, AsyncMessage.ack)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
@@ -303,12 +243,16 @@ class Transport(virtual.Transport, Aliased):
         addresses = [(client.hostname, client.port)]
         addresses += [(parsed["hostname"], parsed["port"]) for parsed in map(parse_url, client.alt)]
         urls = [self._node_url(host or "127.0.0.1", port or self.default_port, client.ssl) for host, port in addresses]
-        self._credentials = {
+        self._credentials: dict[str, Any] = {
             "key": f"{client.userid}:{client.password}" if client.userid else None,
             "ca": client.ssl.get("ca_certs") if isinstance(client.ssl, dict) else None,
         }
         self._url = urls[0]
-        self.cluster = Client(",".join(dict.fromkeys(urls)), retry_timeout=RETRY_TIMEOUT_S, **self._credentials)
+        self.create_client = partial(Client, ",".join(dict.fromkeys(urls)), **self._credentials)
+        """Internal: returns a new client for all nodes."""
+        self.cluster = self.create_client(retry_timeout=RETRY_TIMEOUT_S)
+        self.exclusive_queues: set[str] = set()
+        """Internal: the queues that are deleted when this connection closes."""
         self._process = os.getpid()
         self._wakeup = threading.Event()
         self._error: Exception | None = None
@@ -335,7 +279,14 @@ class Transport(virtual.Transport, Aliased):
         return self
 
     def close_connection(self, connection: Transport) -> None:
-        """Release all unsettled messages, and close the client."""
+        """Delete the exclusive queues, release all unsettled messages, and close the client."""
+        if self.exclusive_queues and self.belongs_to_this_process:
+            channel = self.create_channel(self)
+            for each in list(self.channels):
+                each.cancel_consumers()
+            with suppress(TrimaranError):
+                for queue in list(self.exclusive_queues):
+                    channel.queue_delete(queue)
         super().close_connection(connection)
         self._hub = self._error = None
         if self.belongs_to_this_process:

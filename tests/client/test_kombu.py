@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,8 +20,11 @@ import trimaran.kombu  # noqa: F401 - it makes the transport known
 from tests.api.fake_client import Gateway
 from tests.api.test_https import Place, served
 from trimaran import Client, NotFound
+from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.client.names import sanitize_name
+from trimaran.cluster.replica.replica import Replica
 from trimaran.node.certificates import CA_CERT
+from trimaran.testing import InMemoryCluster, TestClient
 
 TIMEOUT_S = 10
 
@@ -260,3 +265,139 @@ async def test_https_connection_trusts_the_given_ca(tmp_path: Path) -> None:
 def test_broker_url_without_a_scheme_is_rejected() -> None:
     with pytest.raises(ValueError, match="must start with trimaran://"):
         Connection("trimaran://a:7700;b:7700").connect()
+
+
+@pytest.fixture
+def cluster() -> Iterator[TestClient]:
+    with InMemoryCluster() as client:
+        yield client
+
+
+@pytest.fixture
+def scenario(cluster: TestClient) -> Iterator[Scenario]:
+    with Connection(cluster.url.replace("http", "trimaran")) as connection:
+        opened = Scenario(cluster.url, connection)
+        with opened.client:
+            yield opened
+
+
+def queue_names(client: Client) -> list[str]:
+    return [each["queue"] for each in client.request("GET", "/v1/queues")["queues"]]
+
+
+def advance(cluster: TestClient, seconds: int) -> None:
+    """Advance the clock in steps, because a late timer gives an unused queue a longer grace period."""
+    for _ in range(0, seconds, 10):
+        cluster.advance_time(10)
+
+
+def test_kombu_expires_deletes_an_unused_queue_and_a_declaration_is_a_use(scenario, cluster):
+    Queue("q", expires=300)(scenario.connection.channel()).declare()
+    assert cluster.queue("q").info()["settings"]["retention_ms"] == 14 * 86_400_000
+    advance(cluster, 250)
+    Queue("q", expires=300)(scenario.connection.channel()).declare()
+    advance(cluster, 250)
+    assert queue_names(cluster) == ["q"]
+    advance(cluster, 200)
+    assert queue_names(cluster) == []
+
+
+def test_kombu_expires_is_left_out_at_level_7(monkeypatch, caplog):
+    monkeypatch.setitem(Replica.__init__.__kwdefaults__, "level_max", 7)
+    warn_once.cache_clear()
+    with InMemoryCluster() as cluster, Connection(cluster.url.replace("http", "trimaran")) as connection:
+        Queue("q", expires=300, max_length=5)(connection.channel()).declare()
+        settings = cluster.queue("q").info()["settings"]
+        assert (settings["messages_max"], settings["delete_unused_after_ms"]) == (5, 0)
+    assert "until the cluster's upgrade is finished" in caplog.text
+
+
+def test_kombu_consumer_continues_if_its_queue_expired_during_a_stall(scenario, cluster, monkeypatch):
+    monkeypatch.setattr("trimaran.client.prefetcher.WAIT_S", 0.1)  # A poll of a missing queue fails at its timeout.
+    with scenario.consumer(Queue("mailbox", Exchange("news", type="fanout"), expires=10)):
+        cluster.queue("mailbox").delete()
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while not queue_names(cluster):
+            assert time.monotonic() < deadline_s
+        Producer(scenario.connection).publish("x", exchange="news")
+        assert scenario.next().payload == "x"
+
+
+def test_kombu_bindings_of_expired_queues_give_way_at_the_limit(scenario, cluster, monkeypatch):
+    monkeypatch.setattr("trimaran.storage.rules.topics.SUBSCRIPTIONS_MAX", 2)
+    news, channel = Exchange("news", type="fanout"), scenario.connection.channel()
+    Queue("gone", news, expires=10)(channel).declare()
+    cluster.topic("news").subscribe(cluster.queue("native").create(delete_unused_after=10))
+    advance(cluster, 60)
+    Queue("new", news)(channel).declare()
+    subscriptions = cluster.request("GET", "/v1/topics/news/subscriptions")["subscriptions"]
+    assert [each["queue"] for each in subscriptions] == ["native", "new"]
+
+
+def test_kombu_exclusive_queue_is_deleted_with_its_connection_but_an_unconsumed_auto_delete_queue_is_not(scenario):
+    for queue in (Queue("mine", exclusive=True), Queue("ours", auto_delete=True)):
+        queue(scenario.connection.channel()).declare()
+    scenario.connection.release()
+    assert queue_names(scenario.client) == ["ours"]
+
+
+def test_celery_rpc_caller_leaves_no_queue_and_its_late_result_is_dropped(scenario, cluster):
+    program = (
+        "import sys, celery, trimaran.kombu\n"
+        "app = celery.Celery(broker=sys.argv[1], backend='rpc://')\n"
+        "app.send_task('greet')\n"
+        "print(app.thread_oid)"
+    )
+    url = cluster.url.replace("http", "trimaran")
+    done = subprocess.run([sys.executable, "-c", program, url], capture_output=True, text=True, check=True, timeout=60)
+    assert (queue_names(cluster), done.stderr) == (["celery"], "")
+    Producer(scenario.connection).publish("result", routing_key=done.stdout.strip(), correlation_id="7")
+
+
+def test_kombu_ack_multiple_acks_earlier_deliveries_only(scenario):
+    scenario.send("q", 1, 2, 3)
+    messages = [Queue("q")(scenario.connection.default_channel).get() for _ in range(3)]
+    messages[1].ack(multiple=True)
+    scenario.connection.release()
+    assert [each["message_id"] for each in scenario.client.queue("q").peek()] == [3]
+
+
+@pytest.mark.parametrize(
+    ("kind", "binding", "matches"),
+    [("direct", "a.*", ["a.*"]), ("direct", "#", ["#"]), ("direct", "a*", ["a*"]), ("topic", "a.*", ["a.b", "a.*"])],
+)
+def test_kombu_wildcards_are_literal_on_a_direct_exchange(scenario, kind, binding, matches):
+    queue = Queue("q", Exchange("x", type=kind), routing_key=binding)(scenario.connection.default_channel)
+    queue.declare()
+    for key in ("a.b", "a.*", "#", "a*"):
+        Producer(scenario.connection).publish(key, exchange="x", routing_key=key)
+    assert [message.payload for message in iter(queue.get, None)] == matches
+
+
+@pytest.mark.parametrize(
+    ("arguments", "settings", "warning"),
+    [
+        ({"x-max-length": 2}, {"messages_max": 2, "overflow": "drop_oldest"}, ""),
+        ({"x-max-length-bytes": 9, "x-overflow": "reject-publish"}, {"bytes_max": 9, "overflow": "reject"}, ""),
+        ({"x-message-ttl": 90_000, "x-expires": 500}, {"retention_ms": 90_000, "delete_unused_after_ms": 1000}, ""),
+        ({"x-delivery-limit": 2, "x-queue-type": "quorum", "x-max-priority": 10}, {"attempts_max": 3}, ""),
+        ({"x-dead-letter-exchange": "dlx", "lease": 60}, {"lease_ms": 60_000}, "dead_letter_queue"),
+    ],
+)
+def test_kombu_queue_arguments_are_translated_or_warned_about(scenario, caplog, arguments, settings, warning):
+    warn_once.cache_clear()
+    Queue("q", queue_arguments=arguments)(scenario.connection.default_channel).declare()
+    assert scenario.client.queue("q").info()["settings"].items() >= settings.items()
+    assert warning in caplog.text if warning else not caplog.text
+
+
+def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
+    cluster.queue("long").create(lease=600)
+    scenario.send("long", 1, 2)
+    held = Queue("long")(scenario.connection.default_channel).get()
+    with scenario.consumer("short", "long"):
+        scenario.next()
+        cluster.advance_time(500)
+        assert scenario.states("long") == ["leased", "leased"]
+        assert [each["attempts"] for each in cluster.queue("long").peek()] == [1, 1]
+    held.ack()

@@ -1,0 +1,246 @@
+"""The part of a kombu channel that declares and deletes queues, exchanges and bindings."""
+
+import atexit
+import os
+import re
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+from uuid import uuid4
+
+from amqp.protocol import queue_declare_ok_t
+from kombu.transport import virtual
+from kombu.transport.base import to_rabbitmq_queue_arguments
+
+from trimaran.adapters.amqp_arguments import queue_settings, warn_ignored, warn_once
+from trimaran.adapters.intake import lease_of
+from trimaran.client.blocking import Client, Queue
+from trimaran.client.errors import APIError, NotFound, TrimaranError
+from trimaran.client.names import sanitize_name
+
+NO_KEY = "-"
+"""Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
+LITERAL_KEY = "amqp-routing-key"
+"""The attribute that repeats a routing key with `*` or `#`. No pattern matches only that key, but a filter does."""
+EXPIRY = "delete_unused_after"
+RENEWAL_INTERVAL_MAX_S = 60.0
+BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
+"""The names of the subscriptions that `queue_bind` creates."""
+_DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
+"""Queues that end with a process, by process id and name, each with a function that creates a client for it."""
+
+
+def has_wildcards(routing_key: str) -> bool:
+    """Return whether a routing key has characters that are special in a pattern."""
+    return "*" in routing_key or "#" in routing_key
+
+
+class Topology(virtual.Channel):
+    """Maps queues to queues, exchanges to topics, and bindings to subscriptions."""
+
+    def __init__(self, connection: Any, **kwargs: Any) -> None:
+        super().__init__(connection, **kwargs)
+        self._client: Client = connection.cluster
+        self._prefix: str = connection.client.transport_options.get("queue_name_prefix", "")
+        self._temporary: set[str] = set()
+        """Queues that are deleted when their consumer is cancelled."""
+        self._expiring: dict[str, dict[str, Any]] = {}
+        """The settings of the declared queues that the cluster deletes when they are unused."""
+        self._renewed_s: dict[str, float] = {}
+        self._leases: dict[str, float] = {}
+
+    # Queues
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> dict[str, Any]:
+        """Add kombu's queue options, such as `expires`, to `queue_arguments`."""
+        prepared: dict[str, Any] = to_rabbitmq_queue_arguments(arguments, **options)
+        return prepared
+
+    def queue_declare(
+        self,
+        queue: str = "",
+        passive: bool = False,
+        exclusive: bool = False,
+        auto_delete: bool = False,
+        arguments: dict[str, Any] | None = None,
+        **_: Any,
+    ) -> Any:
+        """Create the queue if it does not exist. An existing queue keeps its settings."""
+        queue, settings = queue or f"amq.gen-{uuid4()}", queue_settings(arguments or {})
+        try:
+            info = self._queue(queue).info()
+        except NotFound:
+            if passive:
+                raise
+            self._create(queue, settings)
+            ready = 0
+        else:
+            ready, self._leases[queue] = info["ready"], lease_of(info)
+            if not passive and (expiry_ms := info["settings"].get(f"{EXPIRY}_ms")):
+                self._renew(queue, expiry_ms / 1000)
+        if passive:
+            return queue_declare_ok_t(queue, ready, 0)
+        if ready and exclusive and queue not in self.connection.exclusive_queues:
+            ready -= self._purge(queue)  # Discard the messages of a previous owner that died.
+        if EXPIRY in settings:
+            self._expiring[queue] = settings
+        if exclusive or auto_delete:
+            self._temporary.add(queue)
+        if exclusive:
+            self.connection.exclusive_queues.add(queue)
+        if exclusive or (auto_delete and _is_celery_reply_queue(queue)):
+            self._delete_at_exit(queue)
+        return queue_declare_ok_t(queue, ready, 0)
+
+    def _create(self, queue: str, settings: dict[str, Any]) -> None:
+        """Create a queue. A cluster below level 8, or a node of an earlier release, gets it without its expiry."""
+        try:
+            self._queue(queue).create(**settings)
+        except APIError as rejection:
+            if rejection.error_type != "upgrade-not-finished" and EXPIRY not in str(rejection.problem):
+                raise
+            self._queue(queue).create(**{name: value for name, value in settings.items() if name != EXPIRY})
+            warn_once("Queues with `expires` are not deleted when unused until the cluster's upgrade is finished.")
+        self._renewed_s[queue] = time.monotonic()
+
+    def _renew(self, queue: str, expiry_s: float) -> None:
+        """Make a declaration count as a use of the queue. The cluster's grace period covers those that are skipped."""
+        now_s, renewed_s = time.monotonic(), self._renewed_s.get(queue)
+        if renewed_s is None or now_s - renewed_s >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
+            self._queue(queue).create(delete_unused_after=expiry_s)
+            self._renewed_s[queue] = now_s
+
+    async def _declare_again(self, queue: str) -> None:
+        """Create a missing queue if it was declared with an expiry. Raises `NotFound` for other missing queues."""
+        try:
+            await self._queue(queue).core.info()
+        except NotFound:
+            if queue not in self._expiring:
+                raise
+            await self._queue(queue).core.create(**self._expiring[queue])
+
+    def _delete_at_exit(self, queue: str) -> None:
+        """Delete a queue when this process ends. An AMQP broker would notice that the connection has closed."""
+        _DELETE_AT_EXIT[os.getpid(), self._queue(queue).name] = self.connection.create_client
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
+        """Delete the queue, and the bindings that this connection declared for it."""
+        if if_empty and self._size(queue):
+            return
+        for binding in list(self.state.queue_bindings(queue)):
+            self.queue_unbind(queue, binding.exchange, binding.routing_key)
+        with suppress(NotFound):
+            self._queue(queue).delete()
+        _DELETE_AT_EXIT.pop((os.getpid(), self._queue(queue).name), None)
+        self.connection.exclusive_queues.discard(queue)
+        self._temporary.discard(queue)
+        for known in (self._expiring, self._renewed_s, self._leases):
+            known.pop(queue, None)
+
+    def _lease(self, queue: str) -> float | None:
+        """Return the queue's lease setting in seconds, as of its last declaration."""
+        if queue not in self._leases:
+            with suppress(NotFound):
+                self._leases[queue] = lease_of(self._queue(queue).info())
+        return self._leases.get(queue)
+
+    def _size(self, queue: str) -> int:
+        return int(self._queue(queue).info()["ready"])
+
+    def _purge(self, queue: str) -> int:
+        return self._queue(queue).purge()
+
+    def _queue(self, name: str) -> Queue[str]:
+        return self._client.queue(sanitize_name(self._prefix + name), str)
+
+    # Exchanges
+
+    def exchange_declare(
+        self,
+        exchange: str = "",
+        type: str = "direct",  # noqa: A002
+        passive: bool = False,
+        **options: Any,
+    ) -> None:
+        """Create the exchange's topic if it does not exist."""
+        exchange = exchange or f"amq.{type}"
+        warn_ignored("exchange", options.get("arguments"))
+        if type not in ("direct", "topic", "fanout"):
+            warn_once(f"Trimaran has no {type} exchanges: {exchange} routes like a topic exchange.")
+        self._client.request("GET" if passive else "PUT", self._topic(exchange), None if passive else {})
+        self.state.exchanges[exchange] = {"type": type, "table": []}
+
+    def exchange_delete(self, exchange: str, **_: Any) -> None:
+        """Delete the exchange's topic. Bound queues remain."""
+        with suppress(NotFound):
+            self._client.request("DELETE", self._topic(exchange))
+        self.state.exchanges.pop(exchange, None)
+
+    def queue_bind(
+        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
+    ) -> None:
+        """Subscribe the queue to a routing key, or to all messages if the exchange is a fanout."""
+        exchange = exchange or "amq.direct"
+        warn_ignored("binding", arguments)
+        kind = self.state.exchanges.get(exchange, {}).get("type")
+        params: dict[str, Any] = {"queue": self._queue(queue).name, "pattern": routing_key or NO_KEY}
+        if kind == "fanout":
+            params["pattern"] = "#"
+        elif kind == "direct" and has_wildcards(routing_key):
+            params |= {"pattern": "#", "filter": {LITERAL_KEY: [routing_key]}}
+        path = self._subscription(queue, exchange, routing_key)
+        try:
+            self._client.request("PUT", path, params)
+        except APIError as rejection:
+            if rejection.error_type != "subscription-limit" or not self._delete_stale_bindings(exchange):
+                raise
+            self._client.request("PUT", path, params)
+        self.state.binding_declare(queue, exchange, routing_key, arguments)
+
+    def _delete_stale_bindings(self, exchange: str) -> bool:
+        """Delete the subscriptions that expired queues left behind, and return whether there were any."""
+        path = f"{self._topic(exchange)}/subscriptions"
+        stale = [
+            each["subscription"]
+            for each in self._client.request("GET", path)["subscriptions"]
+            if not each["queue_exists"] and BINDING_NAME.fullmatch(each["subscription"])
+        ]
+        for name in stale:
+            with suppress(NotFound):
+                if not self._client.request("GET", f"{path}/{name}")["queue_exists"]:  # Its owner may be back.
+                    self._client.request("DELETE", f"{path}/{name}")
+        return bool(stale)
+
+    def queue_unbind(
+        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
+    ) -> None:
+        """Delete the subscription that `queue_bind` created."""
+        exchange = exchange or "amq.direct"
+        with suppress(NotFound):
+            self._client.request("DELETE", self._subscription(queue, exchange, routing_key))
+        self.state.binding_delete(queue, exchange, routing_key)
+
+    def _topic(self, exchange: str) -> str:
+        return f"/v1/topics/{sanitize_name(self._prefix + exchange)}"
+
+    def _subscription(self, queue: str, exchange: str, routing_key: str) -> str:
+        return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
+
+
+def _is_celery_reply_queue(queue: str) -> bool:
+    """Return whether this is the queue in which `rpc://` collects this thread's results. No other process reads it."""
+    active_apps = getattr(sys.modules.get("celery._state"), "_get_active_apps", tuple)
+    return any(app.thread_oid == queue for app in list(active_apps()))
+
+
+@atexit.register
+def _delete_own_queues() -> None:
+    for (process, name), create_client in list(_DELETE_AT_EXIT.items()):
+        if process == os.getpid():
+            try:
+                with create_client(retry_timeout=0) as client, suppress(NotFound):
+                    client.queue(name).delete()
+            except TrimaranError:  # Do not delay the exit. The queues expire instead.
+                return
