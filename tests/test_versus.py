@@ -5,9 +5,11 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks.versus import nats, rabbitmq
+from benchmarks.versus import nats, rabbitmq, stream
 from benchmarks.versus.loads import LOADS, Figures
 from benchmarks.versus.report import BEGIN, END, Found, drawing, tables, write_into
+from tests.api.fake_client import gateway
+from tests.api.validated_requests import ask
 
 
 def figures(per_s: float) -> Figures:
@@ -53,3 +55,16 @@ def test_protocol_parsers_handle_fragmented_responses() -> None:
         of_rabbitmq.data_received(bytes([byte]))
     assert of_nats._messages == [(b"$JS.ACK.q.1", b"a\r\nbody")] * 2
     assert of_rabbitmq._messages == [b"a\r\nbody"] * 2
+
+
+async def test_stream_connection_sends_receives_and_renews_its_credit() -> None:
+    async with gateway() as node:
+        await ask(node, "PUT", "/v1/queues/q", {})
+        connection = await stream.Connection.open(node.port)
+        await connection.greet()
+        bodies = [b"a", b"b" * 200, b"c" * 70_000]
+        await connection.send(bodies)
+        for body in bodies:
+            assert await connection.receive(1) == [body]
+            await connection.ack()
+        connection.close()

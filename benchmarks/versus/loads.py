@@ -7,13 +7,14 @@ import os
 import time
 from array import array
 from collections.abc import Coroutine
+from functools import partial
 from struct import pack, unpack_from
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from benchmarks.versus.servers import KERNEL, TICKS_PER_S, Usage, usage
-from benchmarks.versus.system import Connection, System
+from benchmarks.versus.system import Connection, System, Via
 from trimaran.cli.loadgen.load import quantiles
 
 STAMP = "<d"
@@ -44,16 +45,32 @@ class Load(NamedTuple):
     batch: int = 1
     has_new_queue: bool = False
     filled_with: int = 0
+    via: Via = "http"
+    is_target: bool = False
+    """Whether `--targets` includes this load."""
+
+    @property
+    def for_peers(self) -> Load:
+        """The load without the fields that do not affect the other systems."""
+        return self._replace(name="", via="http", is_target=False)
 
 
+_SINGLE_RECEIVES = Load("single receive and ack, 64 connections", "receive", 64, has_new_queue=True, filled_with=40_000)
+_PACED = Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True)
 LOADS = (
-    Load("single sends, 1 connection", "send", 1, has_new_queue=True),
+    Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_target=True),
+    Load("pipelined single sends, 1 stream", "send", 1, 64, has_new_queue=True, via="stream", is_target=True),
     Load("single sends, 64 connections", "send", 64),
     Load("single sends, 512 connections", "send", 512),
     Load("sends in batches of 256", "send", 8, 256, has_new_queue=True),
     Load("receive and ack in batches of 256", "receive", 8, 256),
-    Load("single receive and ack, 64 connections", "receive", 64, has_new_queue=True, filled_with=30_000),
-    Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True),
+    _SINGLE_RECEIVES,
+    _SINGLE_RECEIVES._replace(
+        name="single receives that carry acks, 64 connections", via="carried acks", is_target=True
+    ),
+    _SINGLE_RECEIVES._replace(name="single receive and ack, 64 streams", via="stream", is_target=True),
+    _PACED,
+    _PACED._replace(name="1,000 a second, from send to receive, streams", via="stream", is_target=True),
 )
 FILLERS = 8
 WARM_MESSAGES = 10_000
@@ -131,8 +148,9 @@ class Runner:
         self._waiting += tally.messages
 
     async def _run(self, load: Load, max_messages: int) -> Figures:
-        connections = [await self._system.connect(number) for number in range(load.connections)]
-        consumers = [await self._system.connect(number) for number in range(CONSUMERS if load.work == "pace" else 0)]
+        connect = partial(self._system.connect, via=load.via)
+        connections = [await connect(number) for number in range(load.connections)]
+        consumers = [await connect(number) for number in range(CONSUMERS if load.work == "pace" else 0)]
         tally = Tally(max_messages)
         tasks = [asyncio.create_task(work) for work in _workers(load, connections, consumers, tally)]
         try:

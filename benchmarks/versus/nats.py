@@ -8,7 +8,7 @@ import json
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import READY_S, Servers, output
-from benchmarks.versus.system import Wire
+from benchmarks.versus.system import Via, Wire
 
 STREAM = {"name": "q", "subjects": ["q"], "retention": "workqueue", "storage": "file", "num_replicas": 3}
 CONSUMER = {"durable_name": "c", "ack_policy": "explicit", "max_ack_pending": 100_000, "ack_wait": 60 * 10**9}
@@ -153,7 +153,7 @@ class Nats(Servers):
         await connection.create_with_retries("CONSUMER.DURABLE.CREATE.q.c", {"stream_name": "q", "config": CONSUMER})
         connection.close()
 
-    async def connect(self, number: int) -> Connection:
+    async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the servers in round-robin order."""
         connection = await Connection.open(self.ports[number % 3])
         await connection.greet()

@@ -47,6 +47,20 @@ def debian(package: str) -> Path:
     return root
 
 
+def conda(package: str, version: str) -> Path:
+    """Return the directory into which `micromamba` has installed a package from conda-forge. Raises `Missing`."""
+    root = HOME / f"conda-{package}"
+    if list(root.glob(f"conda-meta/{package}-*.json")):
+        return root
+    if shutil.which("micromamba") is None:
+        raise Missing(f"{package} is a conda-forge package, and micromamba is not available")
+    try:
+        _run("micromamba", "create", "--quiet", "--yes", "--prefix", str(root), "-c", "conda-forge", package + version)
+    except subprocess.SubprocessError as error:
+        raise Missing(f"getting {package} failed: {error}") from error
+    return root
+
+
 def python(requirements: Path = PYTHON) -> Path:
     """Return the directory with the PyPI packages in `requirements`. Raises `Missing`."""
     root, unpacked = HOME / f"python-{requirements.stem}", HOME / f"python-{requirements.stem}.unpacked"

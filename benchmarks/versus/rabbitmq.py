@@ -8,8 +8,8 @@ from struct import pack, unpack_from
 
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
-from benchmarks.versus.servers import READY_S, Servers, output
-from benchmarks.versus.system import Wire
+from benchmarks.versus.servers import READY_S, Missing, Servers, output
+from benchmarks.versus.system import Via, Wire
 
 NODES = ("r0@localhost", "r1@localhost", "r2@localhost")
 ON_LOOPBACK = "-kernel inet_dist_use_interface {127,0,0,1}"
@@ -170,16 +170,14 @@ class RabbitMQ(Servers):
 
     async def start(self) -> str:
         """Start the nodes and wait until they form a cluster."""
-        root = packages.debian("rabbitmq-server")
-        home = root / "usr" / "lib" / "rabbitmq"
-        _make_erlang_movable(root)
+        programs, scripts, version = _unpack()
         *self.ports, daemon_port = free_ports(4)
         cookie = self.folder / ".erlang.cookie"
         cookie.write_text(COOKIE)
         cookie.chmod(0o400)
         (self.folder / "plugins").write_text("[].\n")
         environment = {
-            "PATH": f"{root / 'usr' / 'bin'}:{os.environ['PATH']}",
+            "PATH": f"{programs}:{os.environ['PATH']}",
             "HOME": str(self.folder),
             "LC_ALL": "C.UTF-8",
             "ERL_EPMD_ADDRESS": "127.0.0.1",
@@ -190,19 +188,18 @@ class RabbitMQ(Servers):
             "RABBITMQ_CTL_ERL_ARGS": ON_LOOPBACK,
             "RUNNING_UNDER_SYSTEMD": "1",  # makes the script exec the node
         }
-        self.launch("epmd", root / "usr" / "bin" / "epmd", environment=environment)
+        self.launch("epmd", programs / "epmd", environment=environment)
         await self.wait_for_port(daemon_port)
         for number, port in enumerate(self.ports):
             settings = self._settings(number, free_ports(1)[0])
-            self.launch(f"r{number}", home / "bin" / "rabbitmq-server", environment=environment | settings)
+            self.launch(f"r{number}", scripts / "rabbitmq-server", environment=environment | settings)
             if number == 0:  # the other nodes would only poll for it
                 await self.wait_for_port(port)
         for port in self.ports:
             await self.wait_for_port(port)
-        control = (home / "bin" / "rabbitmqctl", "--node", NODES[0])
+        control = (scripts / "rabbitmqctl", "--node", NODES[0])
         await output(*control, "await_online_nodes", "3", "--timeout", str(int(READY_S)), environment=environment)
-        [release] = (home / "lib").glob("rabbitmq_server-*")
-        return f"RabbitMQ {release.name.rpartition('-')[2]}"
+        return f"RabbitMQ {version}"
 
     def _settings(self, number: int, port_for_nodes: int) -> dict[str, str]:
         """Write a node's configuration file, and return its environment variables."""
@@ -227,11 +224,23 @@ class RabbitMQ(Servers):
         await connection.recreate_queue()
         connection.close()
 
-    async def connect(self, number: int) -> Connection:
+    async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the nodes in round-robin order."""
         connection = await Connection.open(self.ports[number % 3])
         await connection.greet()
         return connection
+
+
+def _unpack() -> tuple[Path, Path, str]:
+    """Return the directories of Erlang's programs and of RabbitMQ's scripts, and its version. Raises `Missing`."""
+    try:
+        root = packages.conda("rabbitmq-server", ">=4,<5")
+        scripts, [release] = root / "lib/rabbitmq/sbin", root.glob("lib/rabbitmq/plugins/rabbit-*")
+    except Missing:
+        root = packages.debian("rabbitmq-server") / "usr"
+        _make_erlang_movable(root.parent)
+        scripts, [release] = root / "lib/rabbitmq/bin", root.glob("lib/rabbitmq/lib/rabbitmq_server-*")
+    return root / "bin", scripts, release.name.rpartition("-")[2]
 
 
 def _make_erlang_movable(root: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import Servers
-from benchmarks.versus.system import Wire
+from benchmarks.versus.system import Via, Wire
 
 OPTIONS = ("--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always")
 
@@ -107,6 +107,6 @@ class Redis(Servers):
         )
         connection.close()
 
-    async def connect(self, number: int) -> Connection:
+    async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the primary, the only server that accepts writes."""
         return await Connection.open(self.ports[0])

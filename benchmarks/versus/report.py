@@ -54,7 +54,8 @@ def tables(found: Found, loads: Iterable[Load]) -> str:
     rates = _table(("Messages per second", *found), loads, found, _rate)
     parts = [
         rates,
-        "Medians, with the range of all rounds in brackets. The last row is the end-to-end latency, p50 / p99."
+        "Medians, with the range of all rounds in brackets. "
+        "The rows at 1,000 a second show the end-to-end latency, p50 / p99."
         + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
     ]
     if peers and _short(ours) == "Trimaran":
@@ -62,13 +63,13 @@ def tables(found: Found, loads: Iterable[Load]) -> str:
         title = (f"{_short(ours)} relative to", *(_short(peer) for peer in peers))
         parts += [
             _table(title, loads, compared, lambda load, theirs: _ratio(load, found[ours][load.name], theirs)),
-            "Median ratio of paired rounds. Above 1, Trimaran is faster, also in the last row.",
+            "Median ratio of paired rounds. Above 1, Trimaran is faster, also in the rows of latency.",
         ]
     parts += [
-        # With a single connection, the servers' idle work would dominate the cost.
+        # With one message in flight, the servers' idle work would dominate the cost.
         _table(
             ("CPU time and disk writes per message", *found),
-            [load for load in loads if load.connections > 1],
+            [load for load in loads if load.connections * load.batch > 1],
             found,
             _cost,
         ),

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol, TypeVar, cast
+from typing import Literal, Protocol, TypeVar, cast
 
 ANSWER_S = 30.0
+Via = Literal["http", "carried acks", "stream"]
+"""The protocol that Trimaran is measured with. Each other system has only one."""
 
 
 class Connection(Protocol):
@@ -41,7 +43,7 @@ class System(Protocol):
     async def recreate_queue(self) -> None:
         """Create the queue, deleting it first if it exists."""
 
-    async def connect(self, number: int) -> Connection:
+    async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to a server, in round-robin order if all of them accept requests."""
 
     async def stop(self) -> None:

@@ -1,4 +1,4 @@
-"""Three Trimaran nodes, over plain HTTP."""
+"""Three Trimaran nodes, over plain HTTP or streams."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from typing import Any
 
 import msgspec
 
+from benchmarks.versus import stream
 from benchmarks.versus.servers import Missing
+from benchmarks.versus.system import Via
 from trimaran import __version__
 from trimaran.cli.loadgen import connection
 from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
@@ -21,8 +23,8 @@ WAIT_MS = 10_000
 class Connection:
     """A connection to one node."""
 
-    def __init__(self, http: connection.Connection) -> None:
-        self._http = http
+    def __init__(self, http: connection.Connection, *, carries_acks: bool) -> None:
+        self._http, self._carries_acks = http, carries_acks
         self._receipts: list[str] = []
 
     async def send(self, bodies: list[bytes]) -> None:
@@ -33,13 +35,17 @@ class Connection:
         """Long-poll until messages arrive."""
         messages: list[dict[str, Any]] = []
         while not messages:
-            messages = (await self._post("receive", {"max": max_messages, "wait_ms": WAIT_MS}))["messages"]
+            acks = {"ack": self._receipts} if self._receipts else {}
+            messages = (await self._post("receive", {"max": max_messages, "wait_ms": WAIT_MS, **acks}))["messages"]
+            self._receipts = []
         self._receipts = [message["receipt"] for message in messages]
         return [message["body"] for message in messages]
 
     async def ack(self) -> None:
-        """Ack all receipts in one request."""
-        await self._post("ack", {"receipts": self._receipts})
+        """Ack all receipts in one request, unless the next receive carries them."""
+        if not self._carries_acks:
+            await self._post("ack", {"receipts": self._receipts})
+            self._receipts = []
 
     def close(self) -> None:
         """Close the connection."""
@@ -81,18 +87,27 @@ class Trimaran:
             raise Missing("the nodes did not become ready")
         return f"Trimaran {__version__}"
 
-    async def recreate_queue(self) -> None:
+    async def recreate_queue(self, name: str = "q") -> None:
         """Delete and recreate the queue."""
         http = await connection.Connection.open(self._nodes[0].url)
-        await http.request("DELETE", "/v1/queues/q")
-        response = await http.request("PUT", "/v1/queues/q", b"{}")
+        await http.request("DELETE", f"/v1/queues/{name}")
+        response = await http.request("PUT", f"/v1/queues/{name}", b"{}")
         http.close()
         if response.status >= 300:
             raise ConnectionError(f"cannot create the queue: {response}")
 
-    async def connect(self, number: int) -> Connection:
+    async def connect(self, number: int, via: Via = "http") -> Connection | stream.Connection:
         """Connect to the nodes in round-robin order."""
-        return Connection(await connection.Connection.open(self._nodes[number % 3].url))
+        if via == "stream":
+            return await self.connect_stream(number)
+        http = await connection.Connection.open(self._nodes[number % 3].url)
+        return Connection(http, carries_acks=via == "carried acks")
+
+    async def connect_stream(self, number: int) -> stream.Connection:
+        """Open a stream to the nodes in round-robin order."""
+        opened = await stream.Connection.open(int(self._nodes[number % 3].url.rpartition(":")[2]))
+        await opened.greet()
+        return opened
 
     async def stop(self) -> None:
         """Kill the nodes."""
