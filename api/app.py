@@ -66,7 +66,8 @@ def application(
     app[AUDIT] = audit = Audit(client)
     app.on_cleanup.append(lambda _: audit.flush())
     app[DRAIN] = Drain()
-    app[KEYS] = KeyCache(client, SealFile(settings.seal_key), settings.request_timeout_ms)
+    app[KEYS] = keys = KeyCache(client, SealFile(settings.seal_key), settings.request_timeout_ms)
+    app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
     app[endpoint.SHARED] = SharedState(client, settings.request_timeout_ms)
     app[TABLES] = QueueTables()

@@ -25,7 +25,7 @@ from trimaran.api.native import (
 )
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
-from trimaran.api.overview import audit, flow, holders, problems, search
+from trimaran.api.overview import audit, browse, flow, holders, problems, search
 from trimaran.api.stream import endpoint as stream_endpoint
 
 ROUTES: tuple[Route, ...] = (
@@ -47,6 +47,7 @@ ROUTES: tuple[Route, ...] = (
     *search.ROUTES,
     *flow.ROUTES,
     *holders.ROUTES,
+    *browse.ROUTES,
     *cluster.ROUTES,
     *members.ROUTES,
     *upgrade.ROUTES,

@@ -23,6 +23,14 @@ FILE_BYTES_MAX = 16 * 1024 * 1024
 _log = structlog.get_logger()
 
 
+class Detail(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A value that a request has changed. `old` is None if the value is new or unknown, and `new` if it was removed."""
+
+    name: str
+    old: str | None = None
+    new: str | None = None
+
+
 class ChangeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """A requested change. `times` counts identical requests in quick succession."""
 
@@ -39,6 +47,9 @@ class ChangeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     refusal: str = ""
     """The problem type of the response, if the request was refused."""
     times: int = 1
+    key_note: str = ""
+    """The note of the access key, which stays readable after the key is revoked."""
+    details: tuple[Detail, ...] = ()
 
 
 class AuditLog:

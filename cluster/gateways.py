@@ -16,6 +16,7 @@ import msgspec
 import structlog
 
 from trimaran.cluster.audit import AuditLog
+from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.wire import (
@@ -33,6 +34,8 @@ from trimaran.cluster.network.wire import (
     ControlResponse,
     DigestRequest,
     DigestResponse,
+    KeyUsageRequest,
+    KeyUsageResponse,
     LocalReadRequest,
     MemberChangeRequest,
     MemberChangeResponse,
@@ -40,6 +43,8 @@ from trimaran.cluster.network.wire import (
     MetricsResponse,
     PublishChecks,
     Report,
+    ResourcesRequest,
+    ResourcesResponse,
     ResyncRequest,
     ResyncResponse,
     ScrubRequest,
@@ -97,17 +102,19 @@ class Gateways:
         tick_soon: Callable[[], None],
         tick_by: Callable[[float], None],
         audit: AuditLog,
+        key_usage: KeyUsage,
     ) -> None:
         """Start with no gateways connected.
 
         `measure()` returns the metrics of this process. `cause()` returns the reason why a peer is being rejected, or
         None. `add_member_error` explains why this node cannot add members, or is None if it can. `tick_soon()`
         schedules a tick now, and `tick_by(time)` schedules one no later than `time`. `audit` receives the gateways'
-        audit records.
+        audit records, and `key_usage` their uses of access keys.
         """
         self._node, self._lifecycle, self._peers = node, lifecycle, peers
         self._measure, self._cause, self._add_member_error = measure, cause, add_member_error
         self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
+        self._key_usage = key_usage
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """The name of each gateway, and the metrics that it last reported."""
@@ -187,6 +194,12 @@ class Gateways:
                 named = [msgspec.structs.replace(record, node=self._node) for record in request.records]
                 self._audit.append(named)
                 _respond(gateway, AuditResponse(request.number, self._audit.latest(request.limit)))
+            case KeyUsageRequest():
+                self._key_usage.add(request.used_ms)
+                if request.number:
+                    _respond(gateway, KeyUsageResponse(request.number, self._key_usage.last_ms))
+            case ResourcesRequest():
+                _respond(gateway, self._resources(request.number))
             case PublishChecks():
                 self._checks = request.checks
             case ScrubRequest():
@@ -194,6 +207,13 @@ class Gateways:
             case ResyncRequest():
                 self._lifecycle.resync(request.source)
                 _respond(gateway, ResyncResponse(request.number))
+
+    def _resources(self, number: int) -> ResourcesResponse:
+        shard = self._measure()
+        processes = [shard.process, *(metrics.process for _, metrics in self._metrics.values())]
+        return ResourcesResponse(
+            number, shard.store_bytes, shard.room_bytes, sum(each.resident_bytes for each in processes)
+        )
 
     def _begin_scrub(self, number: int) -> ScrubResponse:
         replica = self._lifecycle.replica

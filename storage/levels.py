@@ -14,6 +14,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         a late ack follows its message into the dead-letter queue (`storage.work.forwards`)
         the queue setting `delete_unused_after_ms` (`storage.work.activity`)
         one dead letter can be retried by its id (`storage.rules.redrive`); the queries for stuck work
+        the queries for messages by state and for waiting consumers; `reason_type` in redrive filters
         a session stores refusals too (`storage.machine`)
         a `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)
         the time of the upgrade, and the key that signs SNS notifications (`storage.operations.aws`)

@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import NamedTuple, get_args
+from typing import Any, NamedTuple, TypeVar, get_args
 
 import msgspec
 from aiohttp import web
 
-from trimaran.cluster.audit import ChangeRecord
+from trimaran.api.access.audit_details import describe_change, read_old_values
+from trimaran.cluster.audit import ChangeRecord, Detail
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.entry import Management, Operation
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage.operations.entry import Keyed, Management, Operation
+from trimaran.storage.operations.refusals import Refused
 
 FLUSH_INTERVAL_S = 0.5
 """How long records are buffered. Identical records are merged, so that repeated requests cannot fill the log."""
@@ -24,7 +28,10 @@ name: a client can invent names, and the log holds only about 100,000 records.
 """
 NAME_CHARACTERS_MAX = 256
 """Longest name that is recorded. No valid resource name is longer."""
+PARTS_MAX = 100
+"""Most message ids or other parts that a merged record lists."""
 TIMEOUT_MS = 2000
+_Reply = TypeVar("_Reply", bound=Reply[Any])
 _CHANGES = frozenset(get_args(Management))
 
 
@@ -32,10 +39,12 @@ class Change(NamedTuple):
     """A requested change, and the access key that requested it."""
 
     key: str
+    key_note: str
     what: str
     on: str
     part: str = ""
-    """The part of the resource that is changed, such as a message id. It is dropped when similar records are merged."""
+    """The part of the resource that is changed, such as a message id. A merged record lists the parts."""
+    details: tuple[Detail, ...] = ()
 
 
 CHANGE = web.RequestKey("change", Change)
@@ -51,13 +60,29 @@ def changed_by(operation: Operation) -> str | None:
     return next((name for name in names if name), "")
 
 
+def add_details(request: web.Request, *details: Detail) -> None:
+    """Record what an audited request has changed."""
+    if (change := request.get(CHANGE)) is not None:
+        request[CHANGE] = change._replace(details=(*change.details, *details))
+
+
+async def with_details(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
+    """Call `execute`, which submits `operation`, and record the values that it has changed."""
+    inner = operation.operation if isinstance(operation, Keyed) else operation
+    old = await read_old_values(request.app[AUDIT].client, inner)
+    reply = await execute()
+    if not isinstance(reply.outcome, Refused):
+        add_details(request, *describe_change(inner, old, reply.outcome))
+    return reply
+
+
 class Audit:
     """Buffers this gateway's audit records, and sends them to the node's replica."""
 
     def __init__(self, client: ClusterClient) -> None:
-        self._client = client
+        self.client = client
         self._pending: Counter[ChangeRecord] = Counter()
-        self._parts: dict[ChangeRecord, str] = {}
+        self._parts: dict[ChangeRecord, list[str]] = {}
         self._refused: Counter[str] = Counter()
         """The number of distinct refusals, by access key."""
         self._timer: asyncio.TimerHandle | None = None
@@ -70,14 +95,18 @@ class Audit:
             return
         second_ms = int(time.time()) * 1000  # identical records within one second are merged
         on, part, address = change.on[:NAME_CHARACTERS_MAX], change.part[:NAME_CHARACTERS_MAX], request.remote or ""
-        record = ChangeRecord(second_ms, "", change.key, address, change.what, on, status, refusal)
+        record = ChangeRecord(
+            second_ms, "", change.key, address, change.what, on, status, refusal, 1, change.key_note, change.details
+        )
         if refusal and record not in self._pending:
             if self._refused[change.key] >= REFUSED_MAX:
                 record, part = msgspec.structs.replace(record, on="…"), ""
             else:
                 self._refused[change.key] += 1
         self._pending[record] += 1
-        self._parts[record] = part
+        parts = self._parts.setdefault(record, [])
+        if part and len(parts) < (1 if refusal else PARTS_MAX) and part not in parts:
+            parts.append(part)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(FLUSH_INTERVAL_S, self._start_flush)
 
@@ -94,14 +123,16 @@ class Audit:
         pending, parts, self._pending, self._parts = self._pending, self._parts, Counter(), {}
         self._refused.clear()
         if pending:
-            records = [
-                msgspec.structs.replace(record, times=count)
-                if count > 1 or not parts[record]
-                else msgspec.structs.replace(record, on=f"{record.on}/{parts[record]}")
-                for record, count in pending.items()
-            ]
+            records = [_merged(record, count, parts[record]) for record, count in pending.items()]
             with suppress(ClusterError):  # a node without its replica exits soon anyway
-                await self._client.append_audit_records(records, timeout_ms=TIMEOUT_MS)
+                await self.client.append_audit_records(records, timeout_ms=TIMEOUT_MS)
+
+
+def _merged(record: ChangeRecord, count: int, parts: list[str]) -> ChangeRecord:
+    if count == 1:
+        return msgspec.structs.replace(record, on="/".join((record.on, *parts)))
+    listed = (Detail("items", new=", ".join(parts)),) if parts and not record.refusal else ()
+    return msgspec.structs.replace(record, times=count, details=(*record.details, *listed))
 
 
 AUDIT = web.AppKey("audit", Audit)

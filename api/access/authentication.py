@@ -66,7 +66,8 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
         _check_route(request, right)
         return await handler(request)
     what, names = request.match_info.handler.__name__.replace("_", " "), [*request.match_info.values(), "", ""]
-    request[CHANGE] = Change(request[GRANT].owner, what, names[0], names[1])
+    owner = request[GRANT].owner
+    request[CHANGE] = Change(owner, request.app[KEYS].note_of(owner), what, names[0], names[1])
     status, refusal = ABANDONED, ""
     try:
         _check_route(request, right)
@@ -197,6 +198,7 @@ async def _verify_secret(request: web.Request, key_set: KeySet, key_id: str, sec
         await delay_failed_sign_in(request, key_set, key_id, key)
         raise _unauthorized("There is no such access key, or the secret is wrong.")
     reservation_of(request).transfer_to(key.id)
+    request.app[KEYS].uses.note(key.id)
     return key
 
 
@@ -230,6 +232,7 @@ async def _verify_signature(request: web.Request, cache: KeyCache, key_set: KeyS
     except SignatureError as error:
         raise _unauthorized(str(error)) from None
     reservation_of(request).transfer_to(key.id)
+    request.app[KEYS].uses.note(key.id)
     return key
 
 

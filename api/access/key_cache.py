@@ -10,6 +10,7 @@ from typing import NamedTuple
 import structlog
 from aiohttp import web
 
+from trimaran.api.access.key_usage import KeyUses
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.sealing import SealError, SealFile
@@ -54,6 +55,7 @@ class KeyCache:
 
     def __init__(self, client: ClusterClient, seal: SealFile, timeout_ms: int) -> None:
         self._client, self.seal_file, self._timeout_ms = client, seal, timeout_ms
+        self.uses = KeyUses(client)
         self._key_set = NO_KEYS
         self._fetching: asyncio.Task[None] | None = None
         self._refetched_s = -REFETCH_INTERVAL_S
@@ -109,6 +111,11 @@ class KeyCache:
             await self.refetch()
             found = self._key_set.keys.get(key_id)
         return None if found is None else self._open(found)
+
+    def note_of(self, key_id: str) -> str:
+        """Return the note of a cached key; empty if the key is unknown."""
+        key = self._key_set.keys.get(key_id)
+        return "" if key is None else key.note
 
     async def refetch(self) -> None:
         """Refetch the keys, at most once per `REFETCH_INTERVAL_S`. Concurrent callers share one fetch.

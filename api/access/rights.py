@@ -60,9 +60,11 @@ from trimaran.storage.operations.schedules import (
     PutSchedule,
 )
 from trimaran.storage.operations.search import (
+    BrowseByState,
     FindFailingSchedules,
     FindStuckMessages,
     ListHolders,
+    ListWaiting,
     SearchContent,
     SearchMessages,
 )
@@ -168,7 +170,7 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.RECEIVE, operation.queue)
         case Browse() | GetMessage() | FindMessages() | PreviewRedrive() | GroupDeadLetters():  # message contents
             yield Need(Right.READ, operation.queue)
-        case SearchContent() | ListHolders():
+        case SearchContent() | ListHolders() | ListWaiting() | BrowseByState():
             yield Need(Right.READ, operation.queue)
         case SearchMessages():  # `Grant.bound` restricts the results to the key's queues
             yield Need(Right.READ)

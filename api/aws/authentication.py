@@ -64,6 +64,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
         await delay_failed_sign_in(request, known, key.id, key)
         raise
     reservation_of(request).transfer_to(key.id)
+    ring.uses.note(key.id)
     return Sender(Grant(key, None, known.throttle), claim), body
 
 

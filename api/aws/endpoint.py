@@ -20,7 +20,7 @@ import structlog
 from aiohttp import web
 
 from trimaran.api.access import sigv4
-from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
+from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by, with_details
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant, Right
@@ -261,11 +261,14 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
         operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None
     ) -> Reply[Any]:
         if (target := changed_by(operation)) is not None:
-            request[CHANGE] = Change(grant.owner, f"{service.upper()} {action}", target)
+            request[CHANGE] = Change(grant.owner, app[KEYS].note_of(grant.owner), f"{service.upper()} {action}", target)
         operation = admitted(grant, operation, service, action)
         if isinstance(operation, Receive):
             check_capacity(reservation_of(request))
-        reply = await execute(operation, block, idempotency_key)
+        if target is None:
+            reply = await execute(operation, block, idempotency_key)
+        else:
+            reply = await with_details(request, operation, lambda: execute(operation, block, idempotency_key))
         if await app[KEYS].withhold_if_revoked(grant, operation, reply.outcome):
             raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
         if len(reply.block) > UNCOUNTED_BYTES:

@@ -49,6 +49,7 @@ async def authenticate(request: web.Request) -> Grant:
     key = await ring.find(key_id, known) if key_id in known.keys else None
     if key is None or not hmac.compare_digest(signature, _signature(key, int(until_s))) or int(until_s) < time.time():
         raise SignInNeededError("Your session has ended. Sign in again.")
+    ring.uses.note(key.id)
     return Grant(key, known.error, known.throttle)
 
 

@@ -53,6 +53,10 @@ class KeyOut(msgspec.Struct):
     queues: Patterns
     note: str
     created: Time
+    last_used: Annotated[
+        Time | None,
+        describe("When it last authenticated a request on any node, to the minute; null if no use is recorded."),
+    ]
 
 
 class CreatedKeyOut(KeyOut):
@@ -65,6 +69,7 @@ class KeysOut(msgspec.Struct):
     """All access keys, without their secrets."""
 
     keys: list[KeyOut]
+    silent: Annotated[list[str], describe("Nodes that could not be asked for last_used. Their uses may be missing.")]
 
 
 async def create_key(request: web.Request) -> web.Response:
@@ -88,12 +93,14 @@ async def create_key(request: web.Request) -> web.Response:
     except SealError as error:
         remedy = "Give every node the same seal key: see docs/operate/access-keys.md."
         raise Problem(409, "no-seal-key", "This node cannot create access keys", f"{error}.", remedy=remedy) from error
-    return respond(request, CreatedKeyOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
+    return respond(request, CreatedKeyOut(**msgspec.structs.asdict(_key(outcome.key, {})), secret=secret), 201)
 
 
 async def list_keys(request: web.Request) -> web.Response:
     """List access keys, without their secrets."""
-    return respond(request, KeysOut([_key(key) for key in await _keys(request)]))
+    keys = await _keys(request)
+    used_ms, silent = await request.config_dict[KEYS].uses.last_used()
+    return respond(request, KeysOut([_key(key, used_ms) for key in keys], silent))
 
 
 async def get_key(request: web.Request) -> web.Response:
@@ -101,7 +108,8 @@ async def get_key(request: web.Request) -> web.Response:
     key_id = _key_id(request)
     for key in await _keys(request):
         if key.id == key_id:
-            return respond(request, _key(key))
+            used_ms, _ = await request.config_dict[KEYS].uses.last_used()
+            return respond(request, _key(key, used_ms))
     title, remedy = "There is no such access key", "GET /v1/keys lists them."
     raise Problem(404, refusals.ACCESS_KEY_NOT_FOUND.replace("_", "-"), title, f"{title}.", remedy=remedy)
 
@@ -124,8 +132,9 @@ def _key_id(request: web.Request) -> str:
     return key_id
 
 
-def _key(key: AccessKey) -> KeyOut:
-    return KeyOut(key.id, key.roles, key.queues, key.note, timestamp(key.created_ms))
+def _key(key: AccessKey, used_ms: dict[str, int]) -> KeyOut:
+    last_used = timestamp(used_ms[key.id]) if key.id in used_ms else None
+    return KeyOut(key.id, key.roles, key.queues, key.note, timestamp(key.created_ms), last_used)
 
 
 ROUTES = (

@@ -12,6 +12,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.audit import add_details
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
@@ -19,6 +20,7 @@ from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
+from trimaran.cluster.audit import Detail
 from trimaran.cluster.raft.membership import ChangeRefusedError
 
 MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
@@ -72,11 +74,13 @@ async def _change(
     request: web.Request, verb: Literal["add", "remove", "move"], name: str, address: str = ""
 ) -> web.Response:
     app = request.config_dict
+    old = next((node.address for node in app[CLIENT].status().nodes if node.name == name), None)
     try:
         await app[CLIENT].change_members(verb, name, address, timeout_ms=app[SETTINGS].request_timeout_ms)
     except ChangeRefusedError as refused:
         status, title, remedy = MEMBERSHIP_REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
+    add_details(request, Detail("address", old, address or None))
     return respond(request, MemberOut(name, address or UNSET))
 
 

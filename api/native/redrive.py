@@ -44,6 +44,7 @@ from trimaran.storage.operations.redrive import (
     StartRedrive,
 )
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.redrive import joined
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
@@ -58,7 +59,8 @@ _FILTERS_ON: dict[str, FilterScope] = {"dead": "attributes", "attributes": "attr
 
 _Filter = Annotated[msgspec.Raw, describe(type="object")]
 _Dead = Annotated[
-    msgspec.Raw, describe("A filter on queue, reason, attempts, consumer, sent_ms, given_up_ms.", type="object")
+    msgspec.Raw,
+    describe("A filter on queue, reason, reason_type, attempts, consumer, sent_ms, given_up_ms.", type="object"),
 ]
 _LastId = Annotated[
     int,
@@ -151,13 +153,14 @@ class PreviewOut(msgspec.Struct):
 class DeadGroupOut(msgspec.Struct):
     """Dead letters with the same source queue and reason."""
 
-    reason: str
+    reason: Annotated[str, describe("The reason, or its type if the letters are grouped by reason_type.")]
     queue: str
     count: Id
     first_id: Id
     last_id: Id
     first_given_up: Time
     last_given_up: Time
+    example: Annotated[str, describe("In a group by reason_type, the whole reason of last_id.")] | UnsetType = UNSET
 
 
 class DeadLettersOut(msgspec.Struct):
@@ -241,9 +244,9 @@ def _destinations(redrive: Redrive) -> dict[str, int]:
     return dict(moved)
 
 
-def _group(group: DeadLetterGroup) -> DeadGroupOut:
+def _group(group: DeadLetterGroup, example: str | UnsetType) -> DeadGroupOut:
     times = timestamp(group.first_ms), timestamp(group.last_ms)
-    return DeadGroupOut(group.reason, group.queue, group.count, group.first_id, group.last_id, *times)
+    return DeadGroupOut(group.reason, group.queue, group.count, group.first_id, group.last_id, *times, example)
 
 
 # --- handlers ---------------------------------------------------------------------------------------------------------
@@ -334,28 +337,33 @@ async def undo_redrive(request: web.Request) -> web.Response:
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:
-    """Count a queue's dead letters by reason, most frequent first."""
-    choice(request, "group_by", "reason")
+    """Count a queue's dead letters by reason or by its type, most frequent first."""
+    is_by_type = choice(request, "group_by", "reason", "reason_type") == "reason_type"
+    examples: dict[tuple[str, str], str] = {}
     queue, after, complete = queue_name(request), integer(request, "after", 0, 0, MESSAGE_ID_MAX), False
     groups: dict[tuple[str, str], DeadLetterGroup] = {}
     headers: dict[str, str] = {}
     for _ in range(SCANS_MAX):
         (found, _), headers = await query(request, GroupDeadLetters(queue, after))
         for group in found.groups:
-            known = groups.get((group.reason, group.queue))
-            groups[group.reason, group.queue] = group if known is None else joined(known, group)
+            key = reason_type(group.reason) if is_by_type else group.reason, group.queue
+            known = groups.get(key)
+            if is_by_type and (known is None or group.last_id > known.last_id):
+                examples[key] = group.reason
+            groups[key] = msgspec.structs.replace(group, reason=key[0]) if known is None else joined(known, group)
         after, complete = found.upto, found.complete
         if complete or len(groups) >= GROUPS_MAX:
             break
     by_count = sorted(groups.values(), key=lambda group: (-group.count, group.first_id))
-    return respond(request, DeadLettersOut([_group(group) for group in by_count], complete, after), headers=headers)
+    listed = [_group(group, examples.get((group.reason, group.queue), UNSET)) for group in by_count]
+    return respond(request, DeadLettersOut(listed, complete, after), headers=headers)
 
 
 _TASKS = "/v1/queues/{queue}/redrive"
 _TASK = f"{_TASKS}/{{task}}"
 _DEAD_LETTERS = "/v1/queues/{queue}/dead-letters"
 _RETRY = "/v1/queues/{queue}/messages/{message_id}/retry"
-_GROUPING = [in_query("group_by", {"enum": ["reason"], "default": "reason"}), AFTER_ID, CONSISTENCY]
+_GROUPING = [in_query("group_by", {"enum": ["reason", "reason_type"], "default": "reason"}), AFTER_ID, CONSISTENCY]
 _STARTED = {201: RedriveOut, 200: PreviewOut}
 ROUTES = (
     Route("GET", _DEAD_LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),

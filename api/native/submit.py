@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 import msgspec
 from aiohttp import web
 
+from trimaran.api.access.audit import CHANGE, with_details
 from trimaran.api.access.authentication import GRANT, authorize, authorize_grant, revoked
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
@@ -106,6 +108,8 @@ class Submitter:
             new = operation.key, operation.fingerprint
             name, fingerprint = await choose_digests(self.client, new, old, self._timeout_ms)
             operation = msgspec.structs.replace(operation, key=name, fingerprint=fingerprint)
+        if self._grant.key is not None:  # later requests on a connection may skip authentication
+            self._keys.uses.note(self._grant.key.id)
         reply = await self.client.submit(operation, block, timeout_ms=self._timeout_ms)
         if type(reply.outcome) is Refused:
             raise as_problem(reply.outcome)
@@ -146,6 +150,9 @@ async def submit(
             old = KeyScope(request).name(key, ""), fingerprint
     if len(block) > INLINE_BYTES:
         await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
+    if CHANGE in request and not is_query(operation):
+        execute = partial(Submitter(request).execute, reservation_of(request), operation, block, as_problem, old)
+        return await with_details(request, operation, execute)
     return await Submitter(request.app, request[GRANT]).execute(
         reservation_of(request), operation, block, as_problem, old
     )

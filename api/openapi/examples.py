@@ -76,6 +76,8 @@ EXAMPLES: tuple[Example, ...] = (
     Example("GET /v1/flow"),
     Example("GET /v1/queues/orders/flow?span=2h"),
     Example("GET /v1/queues/orders/holders"),
+    Example("GET /v1/queues/orders/waiting"),
+    Example("GET /v1/queues/orders/browse?state=ready"),
     Example(
         "GET /v1/search?text=order%207",
         response={

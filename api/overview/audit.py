@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.audit import AUDIT, TIMEOUT_MS
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.request import integer, respond
@@ -15,6 +16,14 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import KEPT, ChangeRecord
+
+
+class DetailOut(msgspec.Struct):
+    """A value that a request has set, changed or removed. Long values are shortened."""
+
+    name: str
+    old: Annotated[str | None, describe("Null if the value is new, or if the previous one is unknown.")]
+    new: Annotated[str | None, describe("Null if the value was removed.")]
 
 
 class AuditedChangeOut(msgspec.Struct):
@@ -29,6 +38,8 @@ class AuditedChangeOut(msgspec.Struct):
     refusal: Annotated[str, describe("The last part of the error type; empty if the change succeeded.")]
     times: Annotated[Count, describe("The number of identical requests within a second.")]
     node: str
+    key_note: Annotated[str, describe("The note of the access key.")]
+    details: Annotated[list[DetailOut], describe("What changed. It never includes secrets or message bodies.")]
 
 
 class AuditOut(msgspec.Struct):
@@ -38,9 +49,10 @@ class AuditOut(msgspec.Struct):
     silent: Annotated[list[str], describe("Nodes that did not respond. Their entries are missing.")]
 
 
-def _change(record: ChangeRecord) -> AuditedChangeOut:
+def _change(record: ChangeRecord, current_note: str) -> AuditedChangeOut:
     fields = (record.key, record.address, record.what, record.on, record.status, record.refusal, record.times)
-    return AuditedChangeOut(timestamp(record.at_ms), *fields, record.node)
+    details = [DetailOut(each.name, each.old, each.new) for each in record.details]
+    return AuditedChangeOut(timestamp(record.at_ms), *fields, record.node, record.key_note or current_note, details)
 
 
 async def list_changes(request: web.Request) -> web.Response:
@@ -48,7 +60,8 @@ async def list_changes(request: web.Request) -> web.Response:
     limit = integer(request, "limit", 100, 1, KEPT)
     await request.app[AUDIT].flush()
     records, silent = await request.app[CLIENT].audit_records(limit, timeout_ms=TIMEOUT_MS)
-    return respond(request, AuditOut([_change(record) for record in records], silent))
+    changes = [_change(record, request.app[KEYS].note_of(record.key)) for record in records]
+    return respond(request, AuditOut(changes, silent))
 
 
 _LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": KEPT, "default": 100})

@@ -1,4 +1,4 @@
-"""`GET /v1/queues/{queue}/holders`: the consumers that hold leases on messages of a queue."""
+"""The consumers of a queue: those that hold leases on its messages, and those that are waiting for messages."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import query
+from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, Route
-from trimaran.storage.operations.search import ListHolders
+from trimaran.storage.operations.search import ListHolders, ListWaiting
 
 
 class HolderOut(msgspec.Struct):
@@ -33,6 +33,30 @@ class HoldersOut(msgspec.Struct):
     more: Annotated[Count, describe("The number of leased messages beyond the inspection limit.")]
 
 
+class WaitingConsumerOut(msgspec.Struct):
+    """A consumer and a summary of its waiting receives."""
+
+    consumer: Annotated[str, describe("Empty for all unnamed consumers together.")]
+    receives: Annotated[Count, describe("The number of its long polls and stream subscriptions that are waiting.")]
+    messages: Annotated[Count, describe("The number of messages that they ask for.")]
+    waited_ms: Annotated[Count, describe("How long the oldest of them has waited.")]
+    has_filter: bool
+
+
+class WaitingOut(msgspec.Struct):
+    """The waiting consumers on all nodes, ordered by name."""
+
+    waiting: list[WaitingConsumerOut]
+    more: Annotated[Count, describe("The number of waiting receives beyond the inspection limit.")]
+
+
+async def list_waiting(request: web.Request) -> web.Response:
+    """List the consumers that are waiting for messages of a queue."""
+    found = (await submit(request, ListWaiting(queue_name(request)))).outcome
+    waiting = [WaitingConsumerOut(*msgspec.structs.astuple(each)) for each in found.consumers]
+    return respond(request, WaitingOut(waiting, found.more))
+
+
 async def list_holders(request: web.Request) -> web.Response:
     """List the consumers that hold leases on messages of a queue."""
     (found, _), headers = await query(request, ListHolders(queue_name(request)))
@@ -43,4 +67,7 @@ async def list_holders(request: web.Request) -> web.Response:
     return respond(request, HoldersOut(holders, found.more), headers=headers)
 
 
-ROUTES = (Route("GET", "/v1/queues/{queue}/holders", list_holders, Right.READ, None, {200: HoldersOut}, [CONSISTENCY]),)
+ROUTES = (
+    Route("GET", "/v1/queues/{queue}/holders", list_holders, Right.READ, None, {200: HoldersOut}, [CONSISTENCY]),
+    Route("GET", "/v1/queues/{queue}/waiting", list_waiting, Right.READ, None, {200: WaitingOut}),
+)

@@ -35,6 +35,8 @@ from trimaran.cluster.network.wire import (
     ControlResponse,
     DigestRequest,
     DigestResponse,
+    KeyUsageRequest,
+    KeyUsageResponse,
     LocalReadRequest,
     LocalReadResponse,
     MemberChangeRequest,
@@ -43,6 +45,8 @@ from trimaran.cluster.network.wire import (
     MetricsResponse,
     Notice,
     PublishChecks,
+    ResourcesRequest,
+    ResourcesResponse,
     ResyncRequest,
     ScrubRequest,
     ScrubResponse,
@@ -243,6 +247,48 @@ class ControlClient:
             await asyncio.gather(*requests)
         except ClusterError as error:
             raise ClusterError("unknown", "a node did not confirm the resync in time") from error
+
+    # --- all replicas -------------------------------------------------------------------------------------------------
+
+    def report_key_uses(self, used_ms: dict[str, int]) -> None:
+        """Tell all reachable replicas when access keys were used. They do not respond."""
+        for connection in filter(None, self._upgraded_replicas().values()):
+            connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(KeyUsageRequest(0, used_ms)))
+
+    async def key_usage(self, *, timeout_ms: int) -> tuple[dict[str, int], list[str]]:
+        """Return the last use of each access key that any replica knows of, and the nodes that could not be asked."""
+        last_ms, missing = dict[str, int](), list[str]()
+        for name, response in (await self._request_all(KeyUsageRequest, timeout_ms)).items():
+            if isinstance(response, KeyUsageResponse):
+                last_ms |= {key: at_ms for key, at_ms in response.used_ms.items() if at_ms > last_ms.get(key, 0)}
+            else:
+                missing.append(name)
+        return last_ms, missing
+
+    async def resources(self, *, timeout_ms: int) -> dict[str, ResourcesResponse]:
+        """Return the use of disk and memory of each node that responds."""
+        found = await self._request_all(ResourcesRequest, timeout_ms)
+        return {name: response for name, response in found.items() if isinstance(response, ResourcesResponse)}
+
+    def _upgraded_replicas(self) -> dict[str, Connection | None]:
+        """Return each member's connection; None if there is none, or if it runs release 0.1.0."""
+        links = {member.name: self._links.of(member.name) for member in self._links.members}
+        return {
+            name: link.connection if link and link.report and link.report.level_max > LEVEL_MIN else None
+            for name, link in (links | {self._node: self._links.own}).items()
+        }
+
+    async def _request_all(
+        self, request: Callable[[int], ControlRequest], timeout_ms: int
+    ) -> dict[str, ControlResponse | None]:
+        async def fetch(connection: Connection | None) -> ControlResponse | None:
+            try:
+                return None if connection is None else await self._request(request, timeout_ms, connection)
+            except ClusterError:
+                return None
+
+        replicas = self._upgraded_replicas()
+        return dict(zip(replicas, await asyncio.gather(*map(fetch, replicas.values())), strict=True))
 
     # --- this node's replica ------------------------------------------------------------------------------------------
 

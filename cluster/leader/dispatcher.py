@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from itertools import count
+from itertools import chain, count, islice
 from math import inf
 
 import msgspec
@@ -18,7 +18,10 @@ import msgspec
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.search import WaitingConsumer, WaitingList
 
+WAITING_LOOKED_AT, WAITING_LISTED = 2000, 100
+"""Maximum receives that are read to list a queue's waiting consumers, and maximum consumers in that list."""
 STALE_DEADLINES_MAX = 1024
 """Number of obsolete deadlines, left behind by woken receives, that the heap may hold before it is rebuilt."""
 
@@ -128,6 +131,20 @@ class Dispatcher:
         """Count the waiting receives of each consumer, across all queues."""
         receives = [request.receive for _, request in self._queues.values()]
         return Counter(receive.consumer for receive in receives if receive is not None)
+
+    def waiting(self, queue: str, now_s: float) -> WaitingList:
+        """Summarize a queue's waiting receives by consumer."""
+        lines, consumers = self._lines.get(queue, {}).values(), dict[str, WaitingConsumer]()
+        for request in islice(chain.from_iterable(lines), WAITING_LOOKED_AT):
+            receive = request.receive
+            assert receive is not None, "only receives wait"
+            found = consumers.setdefault(receive.consumer, WaitingConsumer(receive.consumer))
+            found.receives += 1
+            found.messages += receive.messages_max
+            found.waited_ms = max(found.waited_ms, round(1000 * (now_s - request.arrived_s)))
+            found.has_filter |= bool(receive.filter)
+        listed = [consumers[name] for name in sorted(consumers)[:WAITING_LISTED]]
+        return WaitingList(listed, sum(map(len, lines)) - sum(each.receives for each in listed))
 
     def claim(self, queue: str, messages: int, filter_id: str = "") -> None:
         """Claim as many messages as a proposed receive may take. Call `unclaim` once it is applied."""

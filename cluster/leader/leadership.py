@@ -62,6 +62,7 @@ from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationList
+from trimaran.storage.operations.search import ListWaiting, WaitingList
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish
@@ -356,6 +357,8 @@ class Leadership:
                 outcome = RegistrationList(
                     outcome.registrations, [waiting[party.id] for party in outcome.registrations]
                 )
+            elif type(operation) is ListWaiting and type(outcome) is WaitingList:
+                outcome = self.receives.dispatcher.waiting(operation.queue, self._monotonic())
             self._outbox.reply_encoded(request, encode_outcome(outcome), block)
         elif self.receives.awaits_indexing(request, receive):
             return False

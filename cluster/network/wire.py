@@ -281,6 +281,38 @@ class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
     checks: SelfChecks
 
 
+class KeyUsageRequest(msgspec.Struct, array_like=True, frozen=True, tag=131):
+    """Reports when access keys were used. Unless `number` is 0, it requests a `KeyUsageResponse`.
+
+    Like `ResourcesRequest`, only for a replica whose `level_max` is above `LEVEL_MIN`.
+    """
+
+    number: int
+    used_ms: dict[str, int] = {}
+
+
+class KeyUsageResponse(msgspec.Struct, array_like=True, frozen=True, tag=131):
+    """The last use of each access key that the replica knows of, in Unix milliseconds."""
+
+    number: int
+    used_ms: dict[str, int]
+
+
+class ResourcesRequest(msgspec.Struct, array_like=True, frozen=True, tag=132):
+    """Requests a node's use of disk and memory. Response: `ResourcesResponse`."""
+
+    number: int
+
+
+class ResourcesResponse(msgspec.Struct, array_like=True, frozen=True, tag=132):
+    """The size of a node's store, the free space for it, and the resident memory of its replica and gateways."""
+
+    number: int
+    store_bytes: int
+    free_bytes: int
+    memory_bytes: int
+
+
 RESYNC_LEVEL = 8
 
 ControlRequest = (
@@ -292,6 +324,8 @@ ControlRequest = (
     | AuditRequest
     | ResyncRequest
     | PublishChecks
+    | KeyUsageRequest
+    | ResourcesRequest
 )
 ControlResponse = (
     DigestResponse
@@ -301,6 +335,8 @@ ControlResponse = (
     | MetricsResponse
     | AuditResponse
     | ResyncResponse
+    | KeyUsageResponse
+    | ResourcesResponse
 )
 control_request_decoder: msgspec.msgpack.Decoder[ControlRequest] = msgspec.msgpack.Decoder(ControlRequest)
 control_response_decoder: msgspec.msgpack.Decoder[ControlResponse] = msgspec.msgpack.Decoder(ControlResponse)

@@ -51,6 +51,7 @@ from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.search import BrowseByState
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.shard import clock_ms
@@ -228,7 +229,10 @@ class Replica:
 
     def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from the locally applied state, on leader or follower. This is cheap, but may be stale."""
-        refusal = Refused(REPLICA_DAMAGED) if self._health.cause is not None else self._levels.check(request.query)
+        # The console lists messages during an upgrade too: its gateway runs the same release as this replica.
+        refusal = None if type(request.query) is BrowseByState else self._levels.check(request.query)
+        if self._health.cause is not None:
+            refusal = Refused(REPLICA_DAMAGED)
         if refusal is not None:
             return LocalReadResponse(request.number, refusal, b"", 0, None)
         outcome, block = answer(self._store, request.query)

@@ -32,6 +32,7 @@ _SECTIONS = {
     "search": "Monitoring",
     "flow": "Monitoring",
     "holders": "Monitoring",
+    "browse": "Monitoring",
     "health": "Monitoring",
     "metrics": "Monitoring",
     "access_keys": "Access keys and quotas",

@@ -6,6 +6,8 @@ an older release would reject, or would apply while ignoring a field.
 
 from __future__ import annotations
 
+import re
+
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -15,11 +17,13 @@ from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
-from trimaran.storage.operations.redrive import RetryDeadLetter
-from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
+from trimaran.storage.operations.redrive import PreviewRedrive, RetryDeadLetter, StartRedrive
+from trimaran.storage.operations.search import BrowseByState, FindFailingSchedules, FindStuckMessages, ListWaiting
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.roles import READ_ONLY_ROLES
+
+_REASON_TYPE = re.compile(r'"reason_type"\s*:')
 
 
 def level_of(operation: Operation) -> int:
@@ -37,6 +41,10 @@ def level_of(operation: Operation) -> int:
         case RaiseLevel():
             return max(8, operation.level)
         case RetryDeadLetter() | FindStuckMessages() | FindFailingSchedules():
+            return 8
+        case BrowseByState() | ListWaiting():
+            return 8
+        case StartRedrive() | PreviewRedrive() if _REASON_TYPE.search(operation.filter.dead):
             return 8
         case AdoptMigration() | FindIdempotencyKey():
             return 8

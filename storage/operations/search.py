@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 LAST_NUMBER = 2**32 - 1
@@ -42,6 +43,67 @@ class ListHolders(Returns["HolderList"], frozen=True, tag=operation_tag):
     """List the consumers that hold leases in a queue."""
 
     queue: str
+
+
+class ListWaiting(Returns["WaitingList"], frozen=True, tag=operation_tag):
+    """List the consumers whose receives are waiting for messages of a queue. Only the leader knows them."""
+
+    queue: str
+
+
+class BrowseByState(Returns["Browsed"], frozen=True, tag=operation_tag):
+    """List summaries of messages in one bounded scan: by id, or by due time and id if they are leased or delayed."""
+
+    queue: str
+    state: Literal["", "ready", "leased", "delayed", "dead"] = ""
+    """If empty, all states."""
+    oldest_first: bool = False
+    """The direction of a listing by id."""
+    after_ms: int = 0
+    after_id: int = 0
+    """The `Browsed.resume` of the previous scan; both are 0 at the start."""
+    limit: int = 50
+    reason_type: str | None = None
+    """Only dead letters with this type of reason (`storage.queries.reason_types`)."""
+    source: str = ""
+    """Only dead letters from this queue."""
+
+
+class MessageSummary(msgspec.Struct, array_like=True, frozen=True):
+    """A message's state, and the start of its body. `excerpt` is None if the body is binary."""
+
+    info: MessageInfo
+    body_bytes: int
+    excerpt: str | None
+    last_error: str
+    """The reason of its latest nack, or "lease expired"; empty if it is dead or has not failed."""
+
+
+class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """Messages in the order of the listing."""
+
+    messages: list[MessageSummary]
+    total: int
+    """The number of the queue's messages in the requested state."""
+    resume: tuple[int, int] | None
+    """The `after_ms` and `after_id` of the next scan; None at the end."""
+
+
+class WaitingConsumer(msgspec.Struct, array_like=True):
+    """A consumer's waiting receives, which ask for `messages` in total. The oldest has waited for `waited_ms`."""
+
+    consumer: str
+    receives: int = 0
+    messages: int = 0
+    waited_ms: int = 0
+    has_filter: bool = False
+
+
+class WaitingList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """Waiting consumers in order of name. `more` is the number of waiting receives that they do not include."""
+
+    consumers: list[WaitingConsumer]
+    more: int
 
 
 class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
@@ -94,8 +156,8 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     more: int
 
 
-SearchQuery = SearchMessages | SearchContent | ListHolders
-SearchOutcome = MessagesFound | ContentFound | HolderList
+SearchQuery = SearchMessages | SearchContent | ListHolders | ListWaiting | BrowseByState
+SearchOutcome = MessagesFound | ContentFound | HolderList | WaitingList | Browsed
 
 
 # --- stuck work: blocked FIFO groups, messages that keep failing, and failing schedules -------------------------------

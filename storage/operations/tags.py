@@ -84,6 +84,8 @@ OPERATION_TAGS = {
     "MarkRestored": 122,
     "ResumeCluster": 123,
     "GetBackupStatus": 124,
+    "BrowseByState": 130,
+    "ListWaiting": 131,
 }
 
 OUTCOME_TAGS = {
@@ -135,6 +137,8 @@ OUTCOME_TAGS = {
     "Retried": 117,
     "BackupStatus": 124,
     "QueuePutWhilePaused": 125,
+    "Browsed": 130,
+    "WaitingList": 131,
 }
 
 

@@ -74,14 +74,15 @@ def _page(
         sizes = message_sizes(chunk, first, end - first)
         count, taken_bytes = fitting(sizes, bytes_left, at_least=0 if listed else 1)
         end, bytes_left = first + count, bytes_left - taken_bytes
-        listed.extend(_listed(chunk_id, chunk, segment, position) for position in range(first, end))
+        listed.extend(message_info(chunk_id, chunk, segment, position) for position in range(first, end))
         chosen.extend(read_messages(state, chunk, first, end))
         if len(listed) >= limit or bytes_left <= 0 or end < segment.first + segment.count:
             break
     return MessageList(listed), join(chosen)
 
 
-def _listed(chunk_id: int, chunk: Chunk, segment: Segment, position: int) -> MessageInfo:
+def message_info(chunk_id: int, chunk: Chunk, segment: Segment, position: int) -> MessageInfo:
+    """Return the state of the message at `position` of a chunk."""
     return MessageInfo(
         chunk_id + position,
         state_of(segment),
@@ -117,7 +118,7 @@ def _inspect(state: State, query: GetMessage | GetHistory | ExplainMessage) -> t
     position = query.message_id - chunk_id
     if isinstance(query, ExplainMessage):
         return Reasons(state_of(segment), list(_reasons(state, queue, chunk_id, chunk, segment, position))), b""
-    return MessageList([_listed(chunk_id, chunk, segment, position)]), join(
+    return MessageList([message_info(chunk_id, chunk, segment, position)]), join(
         read_messages(state, chunk, position, position + 1)
     )
 

@@ -33,6 +33,7 @@ from trimaran.storage.operations.redrive import (
     StepRedrive,
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
+from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.records import DEAD, Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
 from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable
 from trimaran.storage.work import rates
@@ -102,6 +103,7 @@ def dead_fields(dead: DeadLetterInfo) -> dict[str, str | int]:
     return {
         "queue": dead.queue,
         "reason": dead.reason,
+        "reason_type": reason_type(dead.reason),
         "attempts": dead.attempts,
         "consumer": dead.consumer,
         "sent_ms": dead.sent_ms,

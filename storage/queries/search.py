@@ -17,17 +17,20 @@ from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import (
     LAST_NUMBER,
+    BrowseByState,
     FoundMessage,
     Holder,
     HolderList,
     ListHolders,
+    ListWaiting,
     MessagesFound,
     SearchContent,
     SearchMessages,
     SearchOutcome,
     SearchQuery,
+    WaitingList,
 )
-from trimaran.storage.queries import content
+from trimaran.storage.queries import browse, content
 from trimaran.storage.queries.messages import keyed_after
 from trimaran.storage.roles import matcher
 
@@ -61,6 +64,10 @@ def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
         case ListHolders():
             queue = find_queue(state, query.queue)
             return Refused(QUEUE_NOT_FOUND) if queue is None else _holders(state, queue)
+        case ListWaiting():  # the leader fills in the list
+            return Refused(QUEUE_NOT_FOUND) if find_queue(state, query.queue) is None else WaitingList([], 0)
+        case BrowseByState():
+            return browse.answer(state, query)
 
 
 def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:

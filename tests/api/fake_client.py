@@ -25,9 +25,10 @@ from trimaran.cluster.client.merging import Merging
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, ScrubReport
+from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, ResourcesResponse, ScrubReport
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
@@ -70,6 +71,7 @@ class FakeClient(ClusterClient):
         self.others: dict[str, GatewayMetrics] = {}
         self.found: list[Finding] = []
         self.audit, self.silent = AuditLog(None), list[str]()
+        self.key_uses = KeyUsage(None)
         self._calls = {}
         self._release_tasks = set()
         self._merging = Merging(lambda: None)
@@ -209,6 +211,16 @@ class FakeClient(ClusterClient):
 
     async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
         return self.audit.latest(limit), self.silent
+
+    def report_key_uses(self, used_ms: dict[str, int]) -> None:
+        self.key_uses.add(used_ms)
+
+    async def key_usage(self, *, timeout_ms: int) -> tuple[dict[str, int], list[str]]:
+        return self.key_uses.last_ms, self.silent
+
+    async def resources(self, *, timeout_ms: int) -> dict[str, ResourcesResponse]:
+        nodes = [node.name for node in self.status().nodes if node.reachable]
+        return dict.fromkeys(nodes, ResourcesResponse(1, 412 * 2**20, 87 * 2**30, 164 * 2**20))
 
     def problems(self) -> list[Finding]:
         return self.found

@@ -29,7 +29,7 @@ from trimaran.storage.operations import entry
 from trimaran.storage.operations.access_keys import ListAccessKeys, RevokeAccessKey
 from trimaran.storage.operations.entry import AnyOperation, Keyed, Operation
 from trimaran.storage.operations.messages import AwaitCompletion
-from trimaran.storage.operations.queues import ListQueues, PutQueue
+from trimaran.storage.operations.queues import GetQueue, ListQueues, PutQueue
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
@@ -399,7 +399,7 @@ async def test_empty_replica_without_keys_allows_no_changes(node: Gateway) -> No
     node.client.read_local = blank.read_local  # type: ignore[method-assign]
     assert (await ask(node, "GET", "/v1/queues?consistency=local"))["queues"] == []
     assert (await ask(node, "GET", "/receive_message?consistency=local")).status == 503
-    assert {type(each) for each in node.client.asked} == {PutQueue}, "only before there was a key"
+    assert {type(each) for each in node.client.asked} == {GetQueue, PutQueue}, "only before there was a key"
     assert (await ask(node, "GET", "/v1/queues")).status == 401
     assert (await ask(node, "GET", "/v1/queues?consistency=local")).status == 401, "now it is known here too"
 
@@ -415,8 +415,10 @@ async def test_access_key_is_created_listed_without_its_secret_and_revoked() -> 
         assert re.fullmatch("TRI[A-Z2-7]{17}", key_id)
         assert re.fullmatch("[A-Za-z0-9]{40}", secret)
         own = {"Authorization": basic(key_id, secret)}
-        assert (await ask(node, "GET", "/v1/keys", **own))["keys"] == [made.document]
-        assert (await ask(node, "GET", f"/v1/keys/{key_id}", **own)).document == made.document
+        assert made.document.pop("last_used") is None
+        (listed,) = (await ask(node, "GET", "/v1/keys", **own))["keys"]
+        assert listed == made.document | {"last_used": listed["last_used"]}
+        assert (await ask(node, "GET", f"/v1/keys/{key_id}", **own)).document == listed
         assert made.document == {
             "id": key_id,
             "roles": ["admin"],

@@ -112,3 +112,84 @@ async def test_audit_limits_refusals_with_invented_names(monkeypatch: pytest.Mon
         assert len(refused) == REFUSED_MAX + 1
         assert sum(each["times"] for each in refused) == 100
         assert max(len(each["on"]) for each in refused) == NAME_CHARACTERS_MAX
+
+
+async def details(node: Gateway, method: str, path: str, document: object = None, **headers: str) -> dict[str, Any]:
+    """Request a change, and return the old and new value of each detail of its record."""
+    assert (await ask(node, method, f"/v1{path}", document, **headers)).status < 300
+    (record,) = (await ask(node, "GET", "/v1/audit?limit=1", **headers))["changes"]
+    return {each["name"]: (each["old"], each["new"]) for each in record["details"]}
+
+
+async def test_audit_details_have_old_and_new_settings() -> None:
+    async with gateway() as node:
+        jobs = "/queues/jobs"
+        assert await details(node, "PUT", jobs, {"lease_ms": 5000}) == {"lease_ms": (None, "5000")}
+        assert await details(node, "PATCH", jobs, {"lease_ms": 7000, "tags": {"team": "shop"}}) == {
+            "lease_ms": ("5000", "7000"),
+            "tags.team": (None, "shop"),
+        }
+        assert await details(node, "PUT", jobs, {"backoff": {"base_ms": 5}}) == {
+            "lease_ms": ("7000", "30000"),
+            "backoff": ("none", '{"base_ms":5}'),
+            "tags.team": ("shop", None),
+        }
+        url = (await Caller(node, in_json=True)("GetQueueUrl", QueueName="jobs"))["QueueUrl"]
+        await Caller(node, in_json=True)("SetQueueAttributes", QueueUrl=url, Attributes={"DelaySeconds": "2"})
+        (record,) = (await ask(node, "GET", "/v1/audit?limit=1"))["changes"]
+        assert record["details"] == [{"name": "delay_ms", "old": "0", "new": "2000"}]
+        await send(node, "jobs", "a", "b")
+        assert await details(node, "POST", f"{jobs}/purge") == {"purged": (None, "2")}
+        assert await details(node, "DELETE", jobs) == {"messages": ("0", None)}
+
+
+async def test_audit_details_cover_all_resources_and_omit_message_content() -> None:
+    hidden = "(not logged)"
+    async with gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await ask(node, "PUT", "/v1/queues/other", {})
+        await ask(node, "PUT", "/v1/topics/t", {})
+        await send(node, "jobs", "private")
+        plan = {"every_ms": 60_000, "queue": "jobs", "message": {"body": "private"}}
+        redrive = {"to": "other", "filter": {"body": {"card": ["private"]}}}
+        for method, path, document, expected in (
+            ("PUT", "/schedules/s", plan, {"every_ms": (None, "60000"), "message": (None, hidden)}),
+            ("PUT", "/schedules/s", plan | {"message": {"body": "private 2"}}, {"message": (hidden, hidden)}),
+            ("PATCH", "/schedules/s", {"paused": True}, {"paused": ("false", "true")}),
+            ("DELETE", "/schedules/s", None, {"queue": ("jobs", None)}),
+            ("PUT", "/topics/t/subscriptions/s", {"queue": "jobs"}, {"queue": (None, "jobs")}),
+            ("PUT", "/topics/t/subscriptions/s", {"queue": "other"}, {"queue": ("jobs", "other")}),
+            ("DELETE", "/topics/t", None, {"subscriptions": ("1", None)}),
+            ("PUT", "/quotas/a*", {"queues": 3}, {"queues": (None, "3")}),
+            ("PUT", "/quotas/a*", {"topics": 1}, {"queues": ("3", "0"), "topics": ("0", "1")}),
+            ("PUT", "/consumers/c", {"name": "packer"}, {"name": (None, "packer")}),
+            ("PATCH", "/queues/jobs/messages/1", {"attributes": {"a": "private"}}, {"attributes": (None, hidden)}),
+            ("POST", "/queues/jobs/redrive", redrive, {"to": (None, "other"), "filter.body": (None, hidden)}),
+            ("PATCH", "/cluster/members/n1", {"address": "127.0.0.1:9"}, {"address": ("a:1", "127.0.0.1:9")}),
+        ):
+            assert expected.items() <= (await details(node, method, path, document)).items(), (method, path)
+        assert "private" not in str((await ask(node, "GET", "/v1/audit")).document)
+
+
+async def test_audit_names_keys_even_after_their_revocation_and_omits_secrets() -> None:
+    async with keyed_gateway() as node:
+        make_key(node, ADMIN, "secret", "admin")
+        admin = basic(ADMIN, "secret")
+        key = await ask(node, "POST", "/v1/keys", {"roles": ["manager"], "note": "the shop"}, Authorization=admin)
+        await ask(node, "PUT", "/v1/queues/jobs", {}, Authorization=basic(key["id"], key["secret"]))
+        revoked = await details(node, "DELETE", f"/keys/{key['id']}", Authorization=admin)
+        assert revoked == {"note": ("the shop", None), "roles": ("manager", None), "queues": ("*", None)}
+        _, used, created = records = (await ask(node, "GET", "/v1/audit", Authorization=admin))["changes"]
+        assert used["key_note"] == "the shop"
+        assert [each["new"] for each in created["details"]] == [key["id"], "the shop", "manager", "*"]
+        assert key["secret"] not in str(records)
+
+
+async def test_audit_lists_the_ids_of_merged_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.api.access.audit.time.time", lambda: 1_700_000_000.0)
+    monkeypatch.setattr("trimaran.api.access.audit.FLUSH_INTERVAL_S", 60)
+    async with gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await send(node, "jobs", "a", "b", "c")
+        await ask(node, "DELETE", "/v1/queues/jobs/messages/1")
+        assert await details(node, "DELETE", "/queues/jobs/messages/3") == {"items": (None, "1, 3")}

@@ -380,6 +380,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
             yield query(queue, 1)
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
+        yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
     for topic in names(keys.TOPICS):
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
         yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])

@@ -33,7 +33,7 @@ def audit(
     elif not response["changes"]:
         print_line("The audit log is empty.")
     else:
-        print_table(("time", "access key", "source", "action", "result"), map(_row, response["changes"]))
+        print_table(("time", "access key", "source", "action", "result", "details"), map(_row, response["changes"]))
     for name in response["silent"]:
         print_stderr(f"trimaran: {name} did not respond, so its entries are missing")
     return Exit.DONE
@@ -43,4 +43,13 @@ def _row(change: dict[str, Any]) -> list[str]:
     times = f", {change['times']:,} times" if change["times"] > 1 else ""
     when = change["timestamp"][:19].replace("T", " ")
     where = f"{change['address']} at {change['node']}"
-    return [when, change["key"] or "-", where, f"{change['what']} {change['on']}{times}", change["refusal"] or "done"]
+    key = f"{change['key']} ({change['key_note']})" if change.get("key_note") else change["key"] or "-"
+    details = "; ".join(map(_detail, change.get("details", ())))
+    return [when, key, where, f"{change['what']} {change['on']}{times}", change["refusal"] or "done", details]
+
+
+def _detail(detail: dict[str, Any]) -> str:
+    name, old, new = detail["name"], detail["old"], detail["new"]
+    if new is None:
+        return f"{name} was {old}"
+    return f"{name}={new}" if old is None else f"{name}: {old or 'none'} -> {new or 'none'}"

@@ -52,7 +52,7 @@ keys = App(
 @keys.default
 @keys.command(name="list")
 def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """List all keys, without their secrets.
+    """List all keys with their last use, in UTC and to the minute. Secrets are not shown.
 
     ```
     trimaran keys list
@@ -66,6 +66,8 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_line("Create the first: trimaran keys create --role admin --save")
     else:
         _print_keys(response["keys"])
+        for name in response.get("silent", ()):
+            print_stderr(f"trimaran: {name} is unreachable or not upgraded, so uses there may be missing")
     return Exit.DONE
 
 
@@ -237,9 +239,17 @@ def _deliver(created: dict[str, Any], save_: bool, force: bool, json: bool) -> N
 
 
 def _print_keys(found: list[dict[str, Any]]) -> None:
-    columns = ("id", "roles", "queues", "note", "created")
+    columns = ("id", "roles", "queues", "note", "created", "last used")
     rows = (
-        (key["id"], ", ".join(key["roles"]), ", ".join(key["queues"]), key["note"], key["created"]) for key in found
+        (
+            key["id"],
+            ", ".join(key["roles"]),
+            ", ".join(key["queues"]),
+            key["note"],
+            key["created"][:10],
+            (key.get("last_used") or "-")[:16].replace("T", " "),
+        )
+        for key in found
     )
     print_table(columns, rows)
 

@@ -15,6 +15,7 @@ from trimaran.api.http.request import HttpSettings
 from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.client.client import ClusterClient as Gateway
 from trimaran.cluster.client.links import Leader
+from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import (
     CANCEL,
@@ -26,6 +27,8 @@ from trimaran.cluster.network.wire import (
     Connection,
     ControlResponse,
     DigestResponse,
+    KeyUsageRequest,
+    KeyUsageResponse,
     LocalReadRequest,
     MetricsRequest,
     MetricsResponse,
@@ -50,7 +53,7 @@ class _Shard(Gateway):
     def __init__(self) -> None:
         super().__init__(NAME, "")
         self._clock_offset_s = 0.0
-        self._audit, self._store = AuditLog(None), MemoryStore()
+        self._audit, self._key_usage, self._store = AuditLog(None), KeyUsage(None), MemoryStore()
         self._replica = Replica(
             NAME,
             [NAME],
@@ -139,6 +142,9 @@ class _Shard(Gateway):
             case MetricsRequest():
                 shard = self._replica.measure(ProcessMetrics(), ())
                 return MetricsResponse(question.number, shard, {question.name: question.own})
+            case KeyUsageRequest():
+                self._key_usage.add(question.used_ms)
+                return KeyUsageResponse(question.number, self._key_usage.last_ms)
             case AuditRequest():
                 self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
                 return AuditResponse(question.number, self._audit.latest(question.limit))

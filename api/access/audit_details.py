@@ -1,0 +1,222 @@
+"""Describes what an operation changes, for the audit log.
+
+Every field is listed here by name, so that a new field is not logged by accident. Secrets, the bodies and
+attributes of messages, and redrive filters on these are never logged.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from trimaran.cluster.audit import Detail
+from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.access_keys import (
+    AccessKeyCreated,
+    AccessKeyList,
+    CreateAccessKey,
+    ListAccessKeys,
+    RevokeAccessKey,
+)
+from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.messages import ChangeMessage
+from trimaran.storage.operations.queues import DeleteQueue, GetQueue, Purged, PutQueue, QueueInfo
+from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList
+from trimaran.storage.operations.redrive import CancelRedrive, RedriveTask, Retried, StartRedrive
+from trimaran.storage.operations.registrations import (
+    DeleteRegistration,
+    GetRegistration,
+    PutRegistration,
+    RegistrationList,
+)
+from trimaran.storage.operations.schedules import DeleteSchedule, GetSchedule, PauseSchedule, PutSchedule, ScheduleInfo
+from trimaran.storage.operations.topics import (
+    DeleteSubscription,
+    DeleteTopic,
+    GetTopic,
+    ListSubscriptions,
+    PutSubscription,
+    PutTopic,
+    SubscriptionList,
+    TopicInfo,
+)
+from trimaran.storage.options import Plan
+from trimaran.storage.records import Quota
+from trimaran.storage.settings import QueueSettings
+
+DETAILS_MAX, VALUE_CHARACTERS_MAX = 40, 200
+READ_TIMEOUT_MS = 1000
+_KEY = ("id", "note", "roles", "queues")
+_PLAN = ("queue", "topic", "routing_key", "cron", "every_ms", "time_zone", "overlap", "catch_up", "paused")
+_SUBSCRIPTION = ("queue", "pattern", "filter", "filter_on", "enveloped", "dead_letter_queue")
+_QUOTA = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
+
+Values = dict[str, Any]
+
+
+class _Hidden(msgspec.Struct, frozen=True):
+    """A value that is compared, but not logged."""
+
+    value: object
+
+
+async def read_old_values(client: ClusterClient, operation: Operation) -> Values:
+    """Read the values that an operation is about to replace; none if it creates the resource, or if the read fails.
+
+    Unless the operation is conditional, a concurrent change may come between this read and the operation.
+    """
+    match operation:
+        case PutQueue(instead_of=QueueSettings() as settings):
+            return _settings(settings)
+        case RaiseLevel():
+            return {"level": client.status().level}
+    if (query := _query_for(operation)) is not None:
+        with suppress(ClusterError):
+            return _old_values(operation, (await client.submit(query, timeout_ms=READ_TIMEOUT_MS)).outcome)
+    return {}
+
+
+def _query_for(operation: Operation) -> Operation | None:
+    match operation:
+        case PutQueue(only_new=False) | DeleteQueue():
+            return GetQueue(operation.queue)
+        case PutSchedule() | PauseSchedule() | DeleteSchedule():
+            return GetSchedule(operation.schedule)
+        case PutTopic() | DeleteTopic():
+            return GetTopic(operation.topic)
+        case PutSubscription() | DeleteSubscription():
+            return ListSubscriptions(operation.topic, only=operation.name)
+        case PutRegistration() | DeleteRegistration():
+            return GetRegistration(operation.kind, operation.id)
+        case PutQuota() | DeleteQuota():
+            return ListQuotas()
+        case RevokeAccessKey():
+            return ListAccessKeys()
+    return None
+
+
+def _old_values(operation: Operation, found: Outcome) -> Values:
+    match operation, found:
+        case DeleteQueue(), QueueInfo() as queue:
+            return {"messages": queue.ready + queue.leased + queue.delayed + queue.dead}
+        case _, QueueInfo() as queue:
+            return _settings(queue.settings)
+        case PauseSchedule(), ScheduleInfo() as info:
+            return {"paused": info.schedule.plan.paused}
+        case _, ScheduleInfo() as info:
+            return _plan(info.schedule.plan)
+        case DeleteTopic(), TopicInfo() as topic:
+            return {"subscriptions": topic.subscriptions}
+        case PutTopic() as put, TopicInfo() as topic:
+            return {"fifo": topic.fifo} | _labels({name: topic.labels.get(name, "") for name in put.labels})
+        case _, SubscriptionList(subscriptions=[subscription]):
+            return _fields(subscription, _SUBSCRIPTION)
+        case _, RegistrationList(registrations=[registration]):
+            return _fields(registration, ("name", "type"))
+        case ((PutQuota(quota=Quota(pattern=pattern)) | DeleteQuota(pattern=pattern)), QuotaList() as listed):
+            return next((_fields(quota, _QUOTA) for quota in listed.quotas if quota.pattern == pattern), {})
+        case RevokeAccessKey() as revoke, AccessKeyList() as listed_keys:
+            return next((_fields(key, _KEY[1:]) for key in listed_keys.keys if key.id == revoke.id), {})
+    return {}
+
+
+def _new_values(operation: Operation, outcome: Outcome) -> Values:
+    match operation, outcome:
+        case PutQueue() as put, _:
+            return _settings(put.settings)
+        case PutSchedule() as schedule, _:
+            return _plan(schedule.plan)
+        case PauseSchedule() as pause, _:
+            return {"paused": pause.paused}
+        case PutTopic() as topic, _:
+            return ({} if topic.when == "there" else {"fifo": topic.fifo}) | _labels(topic.labels)
+        case PutSubscription(), _:
+            return _fields(operation, _SUBSCRIPTION)
+        case PutRegistration() as registration, _:
+            return {"name": registration.name, "type": registration.type_}
+        case PutQuota() as quota, _:
+            return _fields(quota.quota, _QUOTA)
+        case CreateAccessKey(), AccessKeyCreated() as created:
+            return _fields(created.key, _KEY)
+        case ChangeMessage() as change, _:
+            given = _fields(change, ("delay_ms", "at_ms", "ttl_ms", "priority"))
+            attributes = {} if change.properties is None else {"attributes": _Hidden(change.properties)}
+            return {name: value for name, value in given.items() if value >= 0} | attributes
+        case StartRedrive() as start, RedriveTask() as task:
+            parts = {
+                f"filter.{name}": _Hidden(text)
+                for name in ("attributes", "body")
+                if (text := getattr(start.filter, name))
+            }
+            given = {"to": start.to, "undoes": start.undo, "filter.dead": start.filter.dead, "rate": start.rate}
+            return {"task": task.redrive.task} | {name: value for name, value in given.items() if value} | parts
+        case CancelRedrive(), RedriveTask() as task:
+            return {"moved": task.redrive.moved}
+        case RaiseLevel() as level, _:
+            return {"level": level.level}
+        case _, Purged() as purged:
+            return {"purged": purged.count}
+        case _, Retried() as retried:
+            return {"to": retried.queue}
+    return {}
+
+
+def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tuple[Detail, ...]:
+    """Return the values that a successful operation has set, changed or removed."""
+    new = _new_values(operation, outcome)
+    if isinstance(operation, PutTopic):
+        old = {name: value for name, value in old.items() if name in new}
+    if isinstance(operation, PutQueue) and operation.instead_of is None and old.get("paused"):
+        new["paused"] = True  # replacing all settings does not end a pause
+    names = [name for name in new | old if old.get(name) != new.get(name)]
+    if isinstance(operation, PutQueue) and not old:
+        defaults = _settings(QueueSettings())
+        names = [name for name in names if new[name] != defaults.get(name)]
+    elif isinstance(operation, _WITH_UNSET_FIELDS) and not (old and new):
+        names = [name for name in names if (old or new)[name]]
+    details = [Detail(name[:VALUE_CHARACTERS_MAX], _text(old, name), _text(new, name)) for name in names[:DETAILS_MAX]]
+    if len(names) > DETAILS_MAX:
+        details.append(Detail("more", new=str(len(names) - DETAILS_MAX)))
+    return tuple(details)
+
+
+_WITH_UNSET_FIELDS = (
+    *(PutSchedule, DeleteSchedule, PutSubscription, DeleteSubscription, PutQuota, DeleteQuota),
+    *(PutTopic, PutRegistration, DeleteRegistration, CreateAccessKey, RevokeAccessKey),
+)
+"""Operations on resources in which a field is unset if it is empty or 0. Creation and deletion omit such fields."""
+
+
+def _fields(source: object, names: tuple[str, ...]) -> Values:
+    return {name: getattr(source, name) for name in names}
+
+
+def _settings(settings: QueueSettings) -> Values:
+    values: Values = {}
+    for name, value in msgspec.structs.asdict(settings).items():
+        values |= {f"{name}.{key}": each for key, each in value.items()} if isinstance(value, dict) else {name: value}
+    return values
+
+
+def _plan(plan: Plan) -> Values:
+    return _fields(plan, _PLAN) | {"message": _Hidden((plan.body, plan.properties, plan.options))}
+
+
+def _labels(labels: dict[str, str]) -> Values:
+    return {f"labels.{name}": value or None for name, value in labels.items()}
+
+
+def _text(values: Values, name: str) -> str | None:
+    if name not in values:
+        return None
+    value = values[name]
+    if isinstance(value, _Hidden):
+        return "(not logged)"
+    if isinstance(value, list) and value:
+        value = ", ".join(value)
+    text = "none" if value is None else value if isinstance(value, str) else msgspec.json.encode(value).decode()
+    return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[: VALUE_CHARACTERS_MAX - 1]}…"
