@@ -19,6 +19,7 @@ from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
+from trimaran.tasks.signature import CallBody
 from trimaran.tasks.task import Task, TaskOptions
 from trimaran.tasks.timing import schedule_times
 
@@ -40,6 +41,7 @@ class TaskSchedule:
 
     task: Task[Any, Any, Any]
     times: dict[str, Any]
+    priority: int = 0
 
 
 class App(Aliased):
@@ -196,6 +198,12 @@ class App(Aliased):
     def queue_names(self) -> list[str]:
         """The names of the queues of the application and its tasks, sorted."""
         return sorted({self.queue, *self.queues, *(task.queue for task in self.tasks.values())})
+
+    async def find_task(self, body: CallBody) -> Task[Any, Any, Any]:
+        """Internal: return the task that runs a received call. Raises `LookupError` if this worker lacks it."""
+        if (task := self.tasks.get(body.task)) is None:
+            raise LookupError(f"task {body.task} is not registered on this worker")
+        return task
 
     def on_start(self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls before it runs its first task."""

@@ -95,9 +95,11 @@ class Execution:
         message = self.message
         body = _read_body(message.body)
         self.name = body.task
-        task = self._app.tasks.get(body.task)
-        if task is None:
-            raise self._unknown(f"task {body.task} is not registered on this worker")
+        try:
+            task = await self._app.find_task(body)
+        except LookupError as missing:
+            raise self._unknown(str(missing)) from missing.__cause__
+        self.name = task.name
         self.call = call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
         limits = self._app.attempt_limits.get(message.queue.name, AttemptLimits())
         self._running = running = RunningTask(message, task.retry, limits)

@@ -68,15 +68,17 @@ async def _put(client: AsyncClient, name: str, schedule: TaskSchedule) -> None:
     """Write the schedule if the code differs from it, keeping the settings that only an operator can make."""
     task = schedule.task
     wanted = {"queue": task.queue, "overlap": "skip", **schedule.times}
-    body = task.signature.body({})
+    message: dict[str, Any] = {"body": task.signature.body({})} | (
+        {"priority": schedule.priority} if schedule.priority else {}
+    )
     try:
         stored = await client.schedule(name).info()
     except NotFound:
         stored = {}
-    if stored.get("message", {}).get("body") == body and wanted.items() <= stored.items():
+    if message.items() <= stored.get("message", {}).items() and wanted.items() <= stored.items():
         return
     kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
-    await client.request("PUT", f"/v1/schedules/{name}", wanted | kept | {"message": {"body": body}})
+    await client.request("PUT", f"/v1/schedules/{name}", wanted | kept | {"message": message})
 
 
 async def _list(client: AsyncClient) -> AsyncIterator[dict[str, Any]]:
