@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 import time
 from collections import deque
 from collections.abc import Iterable
@@ -30,6 +29,7 @@ from trimaran.client.errors import DeadLetter, NotFound
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options
+from trimaran.client.threads import Event
 
 POLL_S = 0.1
 """Polling interval for `join`, and for the result of a message that has not been sent yet."""
@@ -114,7 +114,7 @@ class _Consumer(Consumer):
 
     def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
         self._queue, self._prefetch, self._timeout_s = queue, prefetch, timeout / 1000
-        self._wakeup = threading.Event()
+        self._wakeup = Event()
         self._intake = Intake(queue.core, prefetch, self._wakeup.set, grows=not QUEUE_PREFETCH)
         self._passed: dict[str, AsyncMessage[Any]] = {}
         """The messages that dramatiq is running or has in its work queue, by receipt."""

@@ -10,7 +10,6 @@ import asyncio
 import logging
 import os
 import re
-import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -31,6 +30,7 @@ from trimaran.client.background import LOOP
 from trimaran.client.names import KEY_BYTES_MAX, sanitize_name
 from trimaran.client.options import Options
 from trimaran.client.prefetcher import Prefetcher
+from trimaran.client.threads import Event
 
 RETRY_TIMEOUT_S = 10.0
 """How long a request is retried before the error is raised to kombu, which then reconnects."""
@@ -254,7 +254,7 @@ class Transport(virtual.Transport, Aliased):
         self.exclusive_queues: set[str] = set()
         """Internal: the queues that are deleted when this connection closes."""
         self._process = os.getpid()
-        self._wakeup = threading.Event()
+        self._wakeup = Event()
         self._error: Exception | None = None
         self._hub: Any = None
 
