@@ -174,7 +174,6 @@ async def test_invalid_call_is_dead_lettered_without_stopping_the_worker(monkeyp
         await until_queue_exists(client)
         for body, reason in (
             ("nonsense", "JSON is malformed"),
-            ('{"task": "other"}', "task other is not registered on this worker"),
             ('{"task": "good", "arguments": {"number": "x"}}', "invalid argument number for task good"),
             ('{"task": "good", "arguments": {"more": 1}}', "the function has no such parameter"),
             ('{"task": "good"}', "missing"),

@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -59,11 +59,12 @@ def worker(ledger: Ledger, *options: str, lease: str = "30s") -> Iterator[subpro
     """Run `trimaran work` in a subprocess."""
     environment = {**os.environ, "LEDGER": str(ledger.path), "TRIMARAN_URL": str(shop.app.urls)}
     argv = [*python("trimaran.cli.main"), "work", "tests.tasks.shop:app", "--lease", lease, *options]
-    process = subprocess.Popen(argv, env=environment, cwd=Path(__file__).parents[2])
+    process = subprocess.Popen(argv, env=environment, cwd=Path(__file__).parents[2], process_group=0)
     try:
         yield process
     finally:
-        process.kill()
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
 
@@ -77,7 +78,7 @@ async def test_killed_worker_leaves_its_tasks_to_another(cluster: Cluster, ledge
         assert [await job.result(TIMEOUT_S) for job in done] == list(range(5))
         left = await shop.wait.aenqueue("end")
         await ledger.has("begin", 6)
-        first.kill()
+        os.killpg(first.pid, signal.SIGKILL)
         await ended(first)
     ledger.unblock("end")
     with worker(ledger):
@@ -113,7 +114,7 @@ async def test_grace_timeout_interrupts_tasks_and_releases_them(cluster: Cluster
 
 
 async def test_supervisor_replaces_killed_workers_and_none_outlives_it(cluster: Cluster, ledger: Ledger) -> None:
-    with worker(ledger, "--processes", "1", "--concurrency", "1"), worker(ledger, "--processes", "2") as parent:
+    with worker(ledger, "--processes", "2") as parent:
         job = await shop.quick.aenqueue(1)
         assert await job.result(TIMEOUT_S) == 1
 

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
-from typing import Annotated
+import re
+import sys
+from collections.abc import Sequence
+from typing import Annotated, Literal
 
-from cyclopts import Parameter, validators
+from cyclopts import Parameter, Token, validators
 
+from trimaran.api.input.values import parse_size
 from trimaran.cli.terminal.ca import ca_file
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Duration, UsageError
 from trimaran.cli.terminal.saved_key import VARIABLE, saved_key
@@ -17,6 +21,18 @@ from trimaran.tasks.worker import CONCURRENCY, GRACE_S
 
 AT_LEAST_ONE = validators.Number(gte=1)
 GRACE_MS, LEASE_MS = round(1000 * GRACE_S), round(1000 * LEASE_S)
+LEASE_MS_MAX = 12 * 3600 * 1000
+
+
+def _read_size(_: type, tokens: Sequence[Token]) -> int:
+    return parse_size(tokens[0].value)
+
+
+def _read_address(text: str) -> tuple[str, int]:
+    found = re.fullmatch(r"\[?(.+?)]?:([0-9]{1,5})", text)
+    if found is None or not 0 < int(found[2]) < 65536:
+        raise UsageError(f"--http {text!r} is not an address: give HOST:PORT, such as 127.0.0.1:9700")
+    return found[1], int(found[2])
 
 
 def work(
@@ -32,24 +48,63 @@ def work(
     queue: Annotated[tuple[str, ...], Parameter(help="Consume only this queue; may be repeated.")] = (),
     grace: Annotated[Duration, Parameter(help="How long running tasks may take to finish at shutdown.")] = GRACE_MS,
     lease: Annotated[Duration, Parameter(help="How soon a dead worker's tasks are redelivered.")] = LEASE_MS,
+    max_tasks: Annotated[
+        int | None, Parameter(validator=AT_LEAST_ONE, help="Replace a process after it has started this many tasks.")
+    ] = None,
+    max_memory: Annotated[
+        int | None,
+        Parameter(
+            converter=_read_size,
+            validator=AT_LEAST_ONE,
+            metavar="SIZE",
+            help="Replace a process whose resident memory exceeds this size, such as 500MB.",
+        ),
+    ] = None,
+    http: Annotated[
+        str | None, Parameter(metavar="HOST:PORT", help="Serve /healthz, /readyz and /metrics at this address.")
+    ] = None,
+    log_level: Annotated[
+        Literal["debug", "info", "warning", "error"] | None,
+        Parameter(help="The lowest level to log. Default: the application's, or info if it configures no logging."),
+    ] = None,
+    reload: Annotated[
+        bool, Parameter(help="Restart when a Python file under the current directory changes. For development.")
+    ] = False,
 ) -> int:
     """Run a worker for an application's tasks.
 
     ```
     trimaran work shop.tasks:app
     trimaran work shop.tasks:app --concurrency 50 --processes 4 --queue emails
+    trimaran work shop.tasks:app --max-memory 500MB --http 127.0.0.1:9700
     ```
 
     The worker uses TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA, unless the application sets its own connection options.
     On SIGTERM or Ctrl-C it releases prefetched tasks to other workers, and gives running tasks --grace to finish. After
     that time, or on a second Ctrl-C, it interrupts them so that they run again elsewhere, and exits with code 1.
     """
+    if max_memory and sys.platform == "win32":
+        raise UsageError("--max-memory is not supported on Windows: use --max-tasks")
+    if not 1000 <= lease <= LEASE_MS_MAX:
+        raise UsageError("--lease must be between 1s and 12h")
+    options = command.WorkerOptions(
+        target,
+        concurrency,
+        queue,
+        grace / 1000,
+        lease / 1000,
+        tasks_max=max_tasks or 0,
+        memory_bytes_max=max_memory or 0,
+        log_level=log_level,
+        http=None if http is None else _read_address(http),
+        reload=reload,
+    )
     if key := saved_key():  # The application's clients use the CLI's saved key too.
         os.environ[VARIABLE] = key
     if authority := ca_file():
         os.environ[CA_VARIABLE] = str(authority)
     try:
-        return command.run(command.WorkerOptions(target, concurrency, queue, grace / 1000, lease / 1000), processes)
+        return command.run(options, processes)
     except ValueError as error:
         raise UsageError(str(error)) from error
     except TrimaranError as error:

@@ -102,6 +102,11 @@ class App(Aliased):
             await entry[1].aclose()
         await asyncio.to_thread(self.client.close)
 
+    @property
+    def connection(self) -> dict[str, Any]:
+        """Internal: the arguments with which another process creates a client for the application's cluster."""
+        return {"urls": self.urls, "key": self._key, "ca": self._ca}
+
     def create_client(self) -> AsyncClient:
         """Return a new client for the application's cluster. The caller must close it."""
         return AsyncClient(self.urls, key=self._key, ca=self._ca)

@@ -15,7 +15,7 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
-from trimaran.client.messages import AsyncMessage
+from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
@@ -37,6 +37,9 @@ class Runner(Protocol):
 
     An `Exception` that they raise, such as a timeout, is an ordinary failure of the attempt.
     """
+
+    is_interrupting: bool
+    """Whether the worker is cancelling its tasks in order to shut down."""
 
     async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
         """Await the task's coroutine, and return its result."""
@@ -75,14 +78,15 @@ class Execution:
         message, arguments = self.message, self.call.arguments if self.call else {}
         return Failure(self.name, message.id, message.queue.name, message.attempt, arguments, self.error)
 
-    async def run(self) -> None:
+    async def run(self, failure: Exception | None = None) -> None:
         """Run the task and settle the message. Call it in an asyncio task of its own, which a lost lease cancels.
 
-        Raises only `CancelledError`, after releasing the message, if the worker cancels that asyncio task.
+        Raises only `CancelledError`, after releasing the message, if the worker cancels that asyncio task. If `failure`
+        is given, the task has already run in a process that died, and the attempt fails with it instead of running.
         """
         async with self.message:
             try:
-                await self._attempt()
+                await self._attempt(failure)
             except Exception as error:
                 self.error = error
                 await self._settle_failure(error)
@@ -91,7 +95,7 @@ class Execution:
         if self.message.is_lost:
             self.outcome = "interrupted"
 
-    async def _attempt(self) -> None:
+    async def _attempt(self, failure: Exception | None) -> None:
         message = self.message
         body = _read_body(message.body)
         self.name = body.task
@@ -103,12 +107,14 @@ class Execution:
         self.call = call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
         limits = self._app.attempt_limits.get(message.queue.name, AttemptLimits())
         self._running = running = RunningTask(message, task.retry, limits)
+        if failure is not None:
+            raise failure
         CURRENT.set(running)
         try:
             result = await self._app.apply_middleware(call, partial(self._call_function, call))
             message.result = task.signature.result_body(result)
         except BaseException as error:
-            if _is_interruption(error):
+            if _is_interruption(error, is_requested=message.is_lost or self._runner.is_interrupting):
                 raise
             await running.flush()
             if isinstance(error, Exception):
@@ -133,7 +139,7 @@ class Execution:
         age_s = (datetime.now(UTC) - self.message.sent_at).total_seconds()
         if age_s >= DEPLOYMENT_S:
             return UnknownTask(reason)
-        log.warning("postponing %r from %s for another worker: %s", self.message, self.message.queue.name, reason)
+        log.warning("postponing %r from %s for another worker: %r", self.message, self.message.queue.name, reason)
         return RetryLater(min(max(1.0, age_s / 4), POSTPONE_MAX_S), reason)
 
     async def _settle_failure(self, error: Exception) -> None:
@@ -144,7 +150,7 @@ class Execution:
             return
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
             return
-        reason, known = str(error) if isinstance(error, DeadLetter) else repr(error), self._app.attempt_limits
+        reason, known = str(error) if isinstance(error, DeadLetter) else describe_error(error), self._app.attempt_limits
         if not isinstance(error, DeadLetter):
             with suppress(TrimaranError):
                 known[message.queue.name] = await read_limits(message.queue)
@@ -171,10 +177,10 @@ def _call_blocking(call: Call) -> Any:
         raise _as_exception(error) from error
 
 
-def _is_interruption(error: BaseException) -> bool:
+def _is_interruption(error: BaseException, *, is_requested: bool) -> bool:
     """Whether `error` comes from a cancellation of the whole execution, rather than from the task's own code."""
     current = asyncio.current_task()
-    return current is None or (isinstance(error, asyncio.CancelledError) and current.cancelling() > 0)
+    return current is None or (isinstance(error, asyncio.CancelledError) and is_requested)
 
 
 def _as_exception(error: BaseException) -> RuntimeError:

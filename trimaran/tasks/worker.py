@@ -6,9 +6,9 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Sequence
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 from trimaran.client.aliases import Aliased
@@ -19,15 +19,17 @@ from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App
-from trimaran.tasks.execution import Execution
-from trimaran.tasks.middleware import Call
+from trimaran.tasks.hooks import Failure
+from trimaran.tasks.running import RunningTask as RunningTask
+from trimaran.tasks.running import current_task as current_task
+from trimaran.tasks.runtime import suspects
+from trimaran.tasks.runtime.reporting import call_hooks
+from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
 from trimaran.tasks.schedules import sync_schedules
 
 CONCURRENCY = 10
 GRACE_S = 25.0
 """Default time for running tasks to finish at shutdown. Kubernetes kills a pod after 30 seconds."""
-CANCEL_TIMEOUT_S = 5.0
-"""Time for tasks to clean up after they are cancelled at shutdown."""
 PREFETCH_WINDOW_S = 0.1
 """The worker prefetches about as many tasks as it finished within this window.
 
@@ -44,7 +46,9 @@ log = logging.getLogger("trimaran")
 class Worker(Aliased):
     """Runs an application's tasks: `async` functions on the event loop, and regular functions in a thread pool.
 
-    `trimaran work` creates one worker per process. Use this class to embed a worker in your own program.
+    Use this class to embed a worker in your own program. Unlike `trimaran work`, it has no supervisor and starts no
+    processes. So it cannot stop a regular function at its timeout, and a task that crashes the process, or blocks it
+    for longer than the lease, costs the worker's other jobs an attempt.
 
     Args:
         app: The application whose tasks to run.
@@ -68,20 +72,22 @@ class Worker(Aliased):
         self._busy = 0
         self._finished_s: deque[float] = deque()
         """The completion times of recently finished tasks."""
-        self._acks: set[asyncio.Future[bool | None]] = set()
         self._queues = queues or sorted({app.queue, *app.queues, *(task.queue for task in app.tasks.values())})
-        self._threads = ThreadPoolExecutor(concurrency, thread_name_prefix="task")
+        self._runner = LocalRunner(app)
+        self._turn: suspects.Turn = SimpleNamespace(value=0.0)
         self._running: set[asyncio.Task[None]] = set()
-        self._stop, self._force_stop = asyncio.Event(), asyncio.Event()
+        self._stop = asyncio.Event()
+        """Set when the worker takes no more tasks."""
+        self._grace_started, self._force_stop = asyncio.Event(), asyncio.Event()
+        self._has_called_start_hooks = False
         self.was_interrupted = False
         """Whether shutdown cancelled tasks that were still running."""
         self._error: Exception | None = None
-        self._blocking: set[Future[Any]] = set()
 
     @property
     def has_running_tasks(self) -> bool:
         """Whether any task is still running. After shutdown, these are threads and tasks that ignore cancellation."""
-        return bool(self._blocking or self._running)
+        return bool(self._runner.threads.running or self._running)
 
     @property
     def is_stopping(self) -> bool:
@@ -91,6 +97,7 @@ class Worker(Aliased):
     def stop(self) -> None:
         """Start a graceful shutdown. `run` returns when the running tasks finish or the grace period ends."""
         self._stop.set()
+        self._grace_started.set()
 
     def force_stop(self) -> None:
         """End the grace period that `stop` started. Running tasks are cancelled and released to other workers."""
@@ -116,7 +123,8 @@ class Worker(Aliased):
                         await self._prefetcher.release_surplus()
                         await asyncio.wait({stop}, timeout=RELEASE_INTERVAL_S)
             finally:
-                self._stop.set()
+                if not self.is_stopping:
+                    self.stop()
                 stop.cancel()
                 startup.cancel()
                 await self._shut_down()
@@ -125,6 +133,8 @@ class Worker(Aliased):
 
     async def _start(self, client: AsyncClient) -> None:
         """Create the queues and schedules, retrying until the cluster is available, and then start fetching."""
+        await call_hooks(self.app.start_hooks, self._runner.threads)
+        self._has_called_start_hooks = True
         while True:
             try:
                 for name in self._queues:
@@ -133,6 +143,9 @@ class Worker(Aliased):
                 break
             except Unavailable as error:
                 log.warning("waiting for the cluster: %s", error)
+        await self._start_fetching(client)
+
+    async def _start_fetching(self, client: AsyncClient) -> None:
         await self._prefetcher.resume(self.concurrency)
         for name in self._queues:
             await self._prefetcher.add_queue(client.queue(name, str))
@@ -148,24 +161,28 @@ class Worker(Aliased):
         for queue in self._prefetcher.queues:
             await self._prefetcher.remove_queue(queue)
         if self._running:
-            log.info("stopping: %d running tasks have %g s to finish", len(self._running), self._grace_s)
-            await self._wait_for_running()
+            await self._wait_for_running(self._grace_started, None)  # A process that is being replaced has no deadline.
         if self._running:
-            self.was_interrupted = True
+            log.info("stopping: %d running tasks have %g s to finish", len(self._running), self._grace_s)
+            await self._wait_for_running(self._force_stop, self._grace_s)
+        if self._running:
+            self.was_interrupted = self._runner.is_interrupting = True
             for task in self._running:
                 task.cancel()
             await asyncio.wait(self._running, timeout=CANCEL_TIMEOUT_S)
         await self._prefetcher.close()
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        if self._has_called_start_hooks:
+            await call_hooks(self.app.stop_hooks, self._runner.threads)
+        self._runner.threads.close()
 
-    async def _wait_for_running(self) -> None:
-        """Wait until the running tasks finish, the grace period ends, or `force_stop` is called."""
-        force_stop = asyncio.create_task(self._force_stop.wait())
+    async def _wait_for_running(self, event: asyncio.Event, timeout_s: float | None) -> None:
+        """Wait until the running tasks finish, `event` is set, or the timeout passes."""
+        waiter = asyncio.create_task(event.wait())
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._grace_s):
-                while self._running and not force_stop.done():
-                    await asyncio.wait({force_stop, *self._running}, return_when=asyncio.FIRST_COMPLETED)
-        force_stop.cancel()
+            async with asyncio.timeout(timeout_s):
+                while self._running and not waiter.done():
+                    await asyncio.wait({waiter, *self._running}, return_when=asyncio.FIRST_COMPLETED)
+        waiter.cancel()
 
     def _dispatch(self, error: Exception | None) -> None:
         """Start prefetched tasks in the free slots, or schedule recovery from a fetch error."""
@@ -175,14 +192,17 @@ class Worker(Aliased):
             log.warning("fetching tasks failed; retrying in %g s: %s", ERROR_BACKOFF_S, error)
             asyncio.get_running_loop().call_later(ERROR_BACKOFF_S, lambda: self._spawn(self._recover(error)))
             return
-        while self._prefetcher.fetched and self._busy < self.concurrency:
+        while self._prefetcher.fetched and self._busy < self.concurrency and not self._stop.is_set():
             receipt, message = next(iter(self._prefetcher.fetched.items()))
             self._prefetcher.unsettled[receipt] = self._prefetcher.fetched.pop(receipt)
             if message.is_lost:
                 del self._prefetcher.unsettled[receipt]
             else:
-                self._busy += 1
-                self._spawn(self._process(message))
+                self._start_task(message)
+
+    def _start_task(self, message: AsyncMessage[str]) -> None:
+        self._busy += 1
+        self._spawn(self._process(message))
 
     def _spawn(self, work: Any) -> None:
         task = asyncio.create_task(work)
@@ -204,16 +224,38 @@ class Worker(Aliased):
                         await self.app.create_queue(client.queue(name, str))
         await self._prefetcher.resume()
 
-    async def _process(self, message: AsyncMessage[str]) -> None:
-        message.pending_acks = self._acks
+    async def _process(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> None:
+        """Run a message's task in the slot that the caller has reserved, and then call the failure hooks."""
+        message.pending_acks = set()  # Ack in the background. Closing the client waits for it.
         try:
-            await Execution(self.app, message, self).run()
+            if message.attempt == 1 or is_suspect:
+                failure = await self._execute(message, is_suspect=is_suspect)
+            else:
+                failure = await self._execute_retry(message)
         finally:
             self._busy -= 1
             self._prefetcher.unsettled.pop(message.receipt, None)
             self._finished_s.append(time.monotonic())
             self._dispatch(None)
             await self._adjust_prefetch()
+        if failure is not None:
+            await call_hooks(self.app.failure_hooks, self._runner.threads, failure)
+
+    async def _execute_retry(self, message: AsyncMessage[str]) -> Failure | None:
+        """Run a task that has been attempted before, with precautions if that attempt may have killed its worker."""
+        suspicion = await suspects.suspicion(message)
+        if suspicion != "worker":
+            return await self._execute(message, is_suspect=suspicion is not None)
+        with suspects.take_turn(self._turn) as has_turn:
+            if has_turn:
+                await asyncio.sleep(suspects.START_DELAY_S)
+                return await self._execute(message, is_suspect=True)
+        await suspects.postpone(message)
+        return None
+
+    async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Failure | None:
+        """Run a task and settle its message. Returns the argument for the failure hooks, if they are due."""
+        return (await self._runner.execute(message)).failure
 
     async def _adjust_prefetch(self) -> None:
         """Set the prefetch limit from the recent completion rate: see `PREFETCH_WINDOW_S`."""
@@ -221,14 +263,3 @@ class Worker(Aliased):
         while self._finished_s and self._finished_s[0] < since_s:
             self._finished_s.popleft()
         await self._prefetcher.resume(self.concurrency + max(0, len(self._finished_s) - 1))
-
-    async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
-        """Internal: see `Runner.run_async`."""
-        return await coroutine
-
-    async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
-        """Internal: see `Runner.run_blocking`."""
-        work = self._threads.submit(function)
-        self._blocking.add(work)
-        work.add_done_callback(self._blocking.discard)
-        return await asyncio.wrap_future(work)

@@ -1,0 +1,165 @@
+"""An application whose tasks misbehave. Each run is recorded in the file `runs` in the directory `WORK_DIRECTORY`."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import logging
+import multiprocessing
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+from trimaran.tasks import App, current_task
+
+POLL_S = 0.02
+ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
+app = App(queues={"tasks": {"attempts_max": ATTEMPTS, "backoff": None}})
+leaked: list[bytes] = []
+if os.environ.get("WORK_LOG_FORMAT"):
+    logging.basicConfig(level=logging.INFO, format=os.environ["WORK_LOG_FORMAT"])
+
+
+def path(name: str) -> Path:
+    return Path(os.environ["WORK_DIRECTORY"], name)
+
+
+def record(event: str, job: int = 0, attempt: int = 0) -> None:
+    with path("runs").open("a") as file:
+        file.write(f"{event} {job} {attempt} {os.getpid()}\n")
+
+
+def begin(event: str) -> None:
+    record(event, current_task().id, current_task().attempt)
+
+
+def wait_for(name: str) -> None:
+    while not path(name).exists():
+        threading.Event().wait(POLL_S)
+
+
+def hold_the_gil(seconds: int) -> None:
+    ctypes.PyDLL(None).sleep(seconds)
+
+
+app.on_start(lambda: record("start"))
+app.on_stop(lambda: record("stop"))
+app.on_failure(lambda failure: record("failure", failure.id, failure.attempt))
+
+
+@app.task
+async def quick() -> int:
+    begin("quick")
+    return os.getpid()
+
+
+@app.task
+def waits(name: str) -> str:
+    begin("waits")
+    wait_for(name)
+    return name
+
+
+@app.task(timeout=1)
+async def waits_briefly(name: str) -> str:
+    """Unblock the task that waits for `name`, and wait until that task has ended."""
+    begin("waits_briefly")
+    path(name).touch()
+    while not path(f"{name}.ended").exists():  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+    await asyncio.sleep(POLL_S)
+    return name
+
+
+@app.task
+def crashes(name: str) -> None:
+    begin("crashes")
+    wait_for(name)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@app.task
+async def breaks_the_loop(how: str) -> None:
+    async def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    if how == "stop":
+        asyncio.get_running_loop().stop()
+    elif how == "cancel":
+        for task in asyncio.all_tasks():
+            task.cancel()
+    else:
+        await asyncio.create_task(interrupt())
+    await asyncio.Event().wait()
+
+
+@app.task
+def holds_the_gil(name: str, seconds: int) -> None:
+    begin("holds_the_gil")
+    wait_for(name)
+    hold_the_gil(seconds)
+    path(f"{name}.ended").touch()
+
+
+@app.task(timeout=0.3)
+def hangs(how: str) -> None:
+    begin("hangs")
+    if how == "socket":
+        one, _other = socket.socketpair()
+        one.recv(1)
+    elif how == "gil":
+        hold_the_gil(600)
+    elif how == "subprocess":
+        child = subprocess.Popen(["sleep", "600"])
+        path("subprocess").write_text(str(child.pid))
+        child.wait()
+    else:
+        threading.Event().wait()
+
+
+@app.task(timeout=600)
+def reports(number: int) -> list[int]:
+    current_task().progress(number)
+    if number < 0:
+        raise ValueError("no wind")
+    return [number, os.getpid()]
+
+
+@app.task(timeout=600)
+def waits_with_a_timeout(name: str) -> str:
+    begin("waits")
+    wait_for(name)
+    return name
+
+
+@app.task(timeout=0.3)
+async def blocks_the_loop() -> None:
+    threading.Event().wait()
+
+
+@app.task
+def forks() -> list[int | None]:
+    """Return the exit codes of a terminated child, and of two children that leave the task's function."""
+    context = multiprocessing.get_context("fork")
+    child = context.Process(target=hold_the_gil, args=(600,))
+    child.start()
+    child.terminate()
+    child.join()
+    with context.Pool(1) as pool, suppress(multiprocessing.TimeoutError):
+        pool.apply_async(hold_the_gil, (600,)).get(0.1)
+    if not (exits := os.fork()):
+        sys.exit(3)
+    if not (returns := os.fork()):
+        return []
+    return [child.exitcode, *(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in (exits, returns))]
+
+
+@app.task
+def leaks(megabytes: int) -> int:
+    leaked.append(b"x" * (megabytes << 20))
+    return os.getpid()

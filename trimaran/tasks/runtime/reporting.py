@@ -1,0 +1,84 @@
+"""Reports a worker's events to the application: one log line for each attempt, and the hooks."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import logging
+import re
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from trimaran.client.errors import DeadLetter
+from trimaran.client.messages import describe_error
+from trimaran.tasks.execution import Execution
+from trimaran.tasks.runtime.threads import Threads
+
+LEVELS = {
+    "done": logging.INFO,
+    "postponed": logging.INFO,
+    "interrupted": logging.WARNING,
+    "retry": logging.ERROR,
+    "failed": logging.ERROR,
+}
+TEXT_CHARACTERS_MAX = 1000
+_LINE = "task=%s id=%d queue=%s attempt=%d outcome=%s duration=%.3fs"
+_is_word = re.compile(r"[A-Za-z0-9_.:/-]{1,200}").fullmatch
+log = logging.getLogger("trimaran.tasks")
+
+
+def log_attempt(execution: Execution, duration_s: float) -> None:
+    """Log an attempt. Its fields are also attributes of the record, for structured logging."""
+    level = LEVELS.get(execution.outcome, logging.INFO)
+    if not log.isEnabledFor(level):
+        return
+    message, error = execution.message, execution.error
+    fields = {
+        "task_name": execution.name,
+        "job_id": message.id,
+        "queue": message.queue.name,
+        "attempt": message.attempt,
+        "outcome": execution.outcome,
+        "duration_s": duration_s,
+    }
+    values = (_quote(execution.name), message.id, message.queue.name, message.attempt, execution.outcome, duration_s)
+    if error is None:
+        log.log(level, _LINE, *values, extra=fields)
+        return
+    is_deliberate = level < logging.ERROR or (isinstance(error, DeadLetter) and error.__cause__ is None)
+    trace = None if is_deliberate else error
+    log.log(level, _LINE + " error=%s", *values, _quote(describe_error(error)), extra=fields, exc_info=trace)
+
+
+def _quote(text: str) -> str:
+    """Quote and escape text from a message or an exception, so that it cannot forge a field or a line."""
+    return text if _is_word(text) else json.dumps(text[:TEXT_CHARACTERS_MAX])
+
+
+async def call_hooks(hooks: Iterable[Callable[..., Any]], threads: Threads, *arguments: Any) -> None:
+    """Call hooks in order, regular functions in a thread. A hook's error is logged, and does not affect the others."""
+    for hook in hooks:
+        try:
+            if inspect.iscoroutinefunction(hook):
+                await hook(*arguments)
+            elif inspect.isawaitable(result := await threads.submit(partial(_call_blocking, hook, arguments))):
+                await result
+        except BaseException as error:
+            task = asyncio.current_task()
+            if task is None or (isinstance(error, asyncio.CancelledError) and task.cancelling()):
+                raise
+            _log_hook_error(hook)
+
+
+def _call_blocking(hook: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+    try:
+        return hook(*arguments)
+    except BaseException:
+        _log_hook_error(hook)
+        return None
+
+
+def _log_hook_error(hook: Callable[..., Any]) -> None:
+    log.exception("hook %s failed", getattr(hook, "__name__", type(hook).__name__))

@@ -1,0 +1,100 @@
+"""Runs tasks in the current process, with their timeouts, and logs each attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NoReturn
+
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.app import App
+from trimaran.tasks.execution import Execution
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.runtime.reporting import log_attempt
+from trimaran.tasks.runtime.threads import Threads
+
+CANCEL_TIMEOUT_S = 5.0
+"""Time for a coroutine to clean up after it is cancelled."""
+
+
+class LocalRunner:
+    """Runs `async` functions on the event loop, and regular functions in threads.
+
+    A timeout cancels a coroutine. A thread cannot be stopped, so it is abandoned.
+    """
+
+    def __init__(self, app: App) -> None:
+        self._app, self._pid = app, os.getpid()
+        self.threads = Threads()
+        self.is_interrupting = False
+
+    async def execute(
+        self, message: AsyncMessage[str], error: Exception | None = None, elapsed_s: float = 0.0
+    ) -> Execution:
+        """Run and report one attempt.
+
+        If `error` is given, the task has already run for `elapsed_s` in a process that could not report this failure.
+        """
+        execution, started_s = Execution(self._app, message, self), time.monotonic() - elapsed_s
+        message.logs_failure = False
+        try:
+            await execution.run(error)
+        finally:
+            self.report(execution, time.monotonic() - started_s)
+        return execution
+
+    def report(self, execution: Execution, duration_s: float) -> None:
+        """Record an attempt that has ended."""
+        log_attempt(execution, duration_s)
+
+    async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
+        """See `Runner.run_async`."""
+        try:
+            result = await (coroutine if call.task.timeout_s is None else self.limit(call, coroutine))
+        except BaseException as error:
+            if os.getpid() != self._pid:
+                _exit_forked_child(error)
+            raise
+        if os.getpid() != self._pid:
+            _exit_forked_child(None)
+        return result
+
+    async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
+        """See `Runner.run_blocking`."""
+        work = self.start_blocking(function)
+        return await (work if call.task.timeout_s is None else self.limit(call, work))
+
+    def start_blocking(self, function: Callable[[], Any]) -> Awaitable[Any]:
+        """Start a task's function in a thread."""
+        return self.threads.submit(partial(self._call, function))
+
+    async def limit(self, call: Call, work: Awaitable[Any]) -> Any:
+        """Await `work`, and cancel it when the task's timeout is over."""
+        timeout = asyncio.timeout(call.task.timeout_s)
+        try:
+            async with timeout:
+                return await work
+        except TimeoutError as error:
+            if not timeout.expired():  # The task's own error.
+                raise
+            raise TimeoutError(f"the task exceeded its timeout of {call.task.timeout_s:g} s") from error
+
+    def _call(self, function: Callable[[], Any]) -> Any:
+        try:
+            result = function()
+        except Exception as error:
+            if os.getpid() != self._pid:
+                _exit_forked_child(error.__cause__ or error)
+            raise
+        if os.getpid() != self._pid:
+            _exit_forked_child(None)
+        return result
+
+
+def _exit_forked_child(error: BaseException | None) -> NoReturn:
+    """End a process that a task forked and that has left the task's function, before it acts as a second worker."""
+    code = error.code if isinstance(error, SystemExit) else error
+    os._exit(code if isinstance(code, int) else int(code is not None))

@@ -1,0 +1,292 @@
+"""The supervisor of `trimaran work`, which starts, replaces and stops worker processes, and protects their messages.
+
+When a worker process dies, its prefetched messages are released without counting an attempt. The tasks that were
+running stay in its journal, with their leases extended, and the next process runs each of them in a task process. So
+only the culprit fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import signal
+import time
+from collections import Counter, defaultdict
+from collections.abc import Coroutine
+from contextlib import AsyncExitStack, suppress
+from multiprocessing.sharedctypes import RawValue
+from typing import Any
+
+from trimaran.client.base_client import RELEASE_TIMEOUT_S
+from trimaran.client.client import AsyncClient
+from trimaran.client.errors import TrimaranError
+from trimaran.client.leases import RECEIPTS_MAX
+from trimaran.tasks.runtime import monitoring, reload, worker_process
+from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal
+from trimaran.tasks.runtime.options import WorkerOptions
+from trimaran.tasks.runtime.processes import Child, describe_exit, kill_group
+from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S
+
+TICK_S = 0.25
+"""Interval between checks of the worker processes, or a tenth of the lease if that is shorter."""
+RESTART_DELAY_S = 1.0
+"""Delay before replacing a worker process that exited before it was ready."""
+BLOCKED_S_MAX = 60.0
+"""A process that is blocked for this long, or for a lease if that is longer, is killed if it holds other jobs."""
+EXIT_TIMEOUT_S = 2 * CANCEL_TIMEOUT_S
+"""Time after the grace period in which a process must cancel its tasks, run its stop hooks and exit."""
+UNRESPONSIVE_S = 2.0
+"""After the grace period, a process whose last heartbeat is this old is killed at once."""
+log = logging.getLogger("trimaran")
+
+
+class _Process:
+    """The supervisor's record of a worker process. `heard_s` is the time of its last heartbeat."""
+
+    def __init__(self, child: Child, journal: Journal) -> None:
+        self.child, self.journal = child, journal
+        self.is_loaded = self.is_ready = self.is_leaving = self.has_stopped = False
+        self.heard_s, self.grace_end_s = -math.inf, math.inf
+        self.extended_s = -math.inf
+        self.running = 0
+        self.was_blocked = False
+        self.error: Exception | None = None
+
+
+class Supervisor:
+    """Keeps `count` worker processes running until SIGTERM or SIGINT."""
+
+    def __init__(self, options: WorkerOptions, count: int) -> None:
+        self._options, self._count = options, count
+        self._processes: set[_Process] = set()
+        self._slots: set[asyncio.Task[None]] = set()
+        self._extensions: set[asyncio.Task[None]] = set()
+        self._turn: Any = RawValue("d")
+        self._client: AsyncClient | None = None
+        self._stopping, self._source_changed = asyncio.Event(), asyncio.Event()
+        self._has_been_ready = self._was_interrupted = False
+        self._error: Exception | None = None
+        self._heard_s = time.monotonic()
+        self._stats, self._restarts = monitoring.Stats(), Counter[str]()
+
+    async def run(self) -> int:
+        """Return the exit code, which is 1 if running tasks were interrupted.
+
+        Raises:
+            ValueError: The application was not found.
+            TrimaranError: The application failed to load, or the cluster rejected it.
+        """
+        loop = asyncio.get_running_loop()
+        signal.signal(signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(self._stop))
+        signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(self._interrupt))
+        async with AsyncExitStack() as stack:
+            if self._options.http:
+                await stack.enter_async_context(monitoring.serve(self._options.http, self._status))
+            if self._options.reload:
+                stack.callback(asyncio.create_task(reload.watch(self._reload)).cancel)
+            for _ in range(self._count):
+                self._add_slot()
+            while self._slots:
+                done, _ = await asyncio.wait(self._slots, timeout=min(TICK_S, self._options.lease_s / 10))
+                self._slots -= done
+                for slot in done:
+                    slot.result()
+                for process in self._processes:
+                    self._check(process)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, signal.SIG_IGN)
+        if self._client is not None:
+            await self._client.close()
+        if self._error is not None:
+            raise self._error
+        return int(self._was_interrupted)
+
+    def _add_slot(self) -> None:
+        self._slots.add(asyncio.create_task(self._keep_slot()))
+
+    async def _keep_slot(self) -> None:
+        """Run a process, and replace it whenever it crashes. All of these processes use the same journal.
+
+        A process that leaves in an orderly way is replaced by a new slot while it finishes its tasks. If it crashes
+        during that time, a temporary process finishes them.
+        """
+        journal, is_temporary = Journal(self._options.concurrency), False
+        while not self._stopping.is_set():
+            source_changed = self._source_changed
+            process = _Process(Child(worker_process.main, self._options, journal, self._turn, is_temporary), journal)
+            process.is_leaving = is_temporary
+            self._processes.add(process)
+            code = await self._follow(process)
+            await self._recover(process, code)
+            self._processes.remove(process)
+            is_temporary = process.is_leaving
+            if is_temporary and not journal.entries():
+                return
+            if not process.is_ready:
+                waits = [asyncio.create_task(event.wait()) for event in (self._stopping, source_changed)]
+                timeout_s = None if self._options.reload else RESTART_DELAY_S
+                await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+                for wait in waits:
+                    wait.cancel()
+        await self._release(journal, journal.entries())
+
+    async def _follow(self, process: _Process) -> int:
+        """Handle a process's events, and return its exit code."""
+        while True:
+            match await process.child.events.get():
+                case ("heartbeat", running, stats):
+                    process.running = running
+                    process.heard_s = self._heard_s = time.monotonic()
+                    if stats is not None:
+                        self._stats.merge(stats)
+                case ("loaded", connection):
+                    process.is_loaded, process.heard_s = True, time.monotonic()
+                    if self._client is None or self._options.reload:
+                        previous, self._client = self._client, AsyncClient(**connection)
+                        if previous is not None:
+                            await previous.close()
+                case ("ready",):
+                    process.is_ready = self._has_been_ready = True
+                case ("retiring", reason):
+                    self._replace(process, reason)
+                case ("failed", is_usage_error, text):
+                    process.error = ValueError(text) if is_usage_error else TrimaranError(text)
+                case ("stopped", was_interrupted):
+                    process.has_stopped = True
+                    process.grace_end_s = min(process.grace_end_s, time.monotonic())
+                    self._was_interrupted |= was_interrupted and self._stopping.is_set()
+                case ("exited", code):
+                    process.running = 0
+                    return int(code)
+
+    async def _recover(self, process: _Process, code: int) -> None:
+        """Clean up after a process that has exited. Suspects stay in its journal."""
+        journal, entries = process.journal, process.journal.entries()
+        running = [entry for entry in entries if entry.state == RUNNING]
+        for entry in running:
+            if entry.pid:
+                kill_group(entry.pid)
+        was_asked_to_stop = process.grace_end_s < math.inf
+        if process.error is not None or not (process.is_ready or was_asked_to_stop):
+            self._failed_to_start(process, code)
+        elif not process.has_stopped and process.is_loaded:
+            log.error(
+                "worker process %d %s with %d tasks running", process.child.pid, describe_exit(code), len(running)
+            )
+            self._was_interrupted |= self._stopping.is_set() and bool(running)
+            self._restarts["blocked" if process.was_blocked else "crash"] += 1
+        kept = running if process.is_ready and not was_asked_to_stop else []
+        for entry in kept:
+            journal.keep(entry)
+        await self._release(journal, [entry for entry in entries if entry not in kept])
+
+    def _failed_to_start(self, process: _Process, code: int) -> None:
+        """Exit if the first processes cannot start or the cluster rejects one. Otherwise the slot tries again."""
+        error = process.error or TrimaranError(f"the worker process {describe_exit(code)} during start-up")
+        if self._options.reload:
+            log.error("%s; waiting for a source file to change", error)
+        elif self._has_been_ready and not (process.is_loaded and process.error):
+            log.error("%s; trying again", error)
+        else:
+            self._error = self._error or error
+            self._stop()
+
+    def _check(self, process: _Process) -> None:
+        """Extend the leases of a process that cannot do so itself, and kill a process that is overdue."""
+        now_s, lease_s = time.monotonic(), self._options.lease_s
+        silent_s, entries = now_s - process.heard_s, process.journal.entries()
+        if (silent_s > lease_s / 5 or not process.is_ready) and now_s - process.extended_s > lease_s / 4 and entries:
+            process.extended_s = now_s
+            self._in_background(self._extend(entries))
+        if process.child.has_exited or process.was_blocked:
+            return
+        is_unresponsive = silent_s > UNRESPONSIVE_S and not process.has_stopped
+        if now_s > process.grace_end_s + (0 if is_unresponsive else EXIT_TIMEOUT_S):
+            reason = "it did not stop in time"
+        elif any(entry.state == RUNNING and 0 < entry.deadline_s < now_s for entry in entries):
+            reason = "a task has not stopped at its timeout"
+        elif process.is_ready and silent_s > max(BLOCKED_S_MAX, lease_s) and len(entries) > 1:
+            reason = f"a task has blocked it for {silent_s:.0f} s while other jobs wait"
+        else:
+            return
+        log.error("killing worker process %d: %s", process.child.pid, reason)
+        process.was_blocked = True
+        process.child.kill()
+
+    def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._extensions.add(task)
+        task.add_done_callback(self._extensions.discard)
+
+    async def _extend(self, entries: list[Entry]) -> None:
+        assert self._client is not None, "a process that has held messages has sent its connection"
+        lease_s = self._options.lease_s
+        for name, receipts in _receipts_by_queue(entries).items():
+            for start in range(0, len(receipts), RECEIPTS_MAX):
+                params = {"receipts": receipts[start : start + RECEIPTS_MAX], "lease_ms": round(1000 * lease_s)}
+                path = f"{self._client.queue(name).path}/extend"
+                with suppress(TrimaranError, TimeoutError):
+                    async with asyncio.timeout(lease_s):
+                        await self._client.nodes.request(
+                            "POST", path, params, deduplicate=False, response_timeout_s=max(1.0, lease_s / 5)
+                        )
+
+    async def _release(self, journal: Journal, entries: list[Entry]) -> None:
+        """Release messages without counting an attempt, and remove them from the journal."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+                for name, receipts in _receipts_by_queue(entries).items():
+                    assert self._client is not None, "a process that has held messages has sent its connection"
+                    await self._client.queue(name).release(receipts)
+        for entry in entries:
+            journal.remove(entry)
+
+    def _replace(self, process: _Process, reason: str) -> None:
+        """Start a new slot for a process that takes no more tasks."""
+        if not (process.is_leaving or self._stopping.is_set()):
+            log.info("replacing worker process %d: %s", process.child.pid, reason)
+            process.is_leaving = True
+            self._restarts[reason] += 1
+            self._add_slot()
+
+    def _reload(self, path: str) -> None:
+        log.info("%s has changed", path)
+        self._source_changed.set()
+        self._source_changed = asyncio.Event()
+        for process in self._processes:
+            if not process.child.has_exited:
+                self._replace(process, "reload")
+                self._ask_to_stop(process, self._options.grace_s)
+
+    def _interrupt(self) -> None:
+        self._stop(is_forced=self._stopping.is_set())
+
+    def _stop(self, *, is_forced: bool = False) -> None:
+        self._stopping.set()
+        for process in self._processes:
+            self._ask_to_stop(process, 0 if is_forced else self._options.grace_s)
+
+    def _ask_to_stop(self, process: _Process, grace_s: float) -> None:
+        process.grace_end_s = min(process.grace_end_s, time.monotonic() + grace_s)
+        if process.is_loaded:
+            process.child.send("stop" if grace_s else "force_stop")
+        else:  # It is still importing the application, so it has fetched nothing.
+            process.child.kill()
+
+    def _status(self) -> monitoring.Status:
+        ready = [each for each in self._processes if each.is_ready and not (each.is_leaving or each.child.has_exited)]
+        return monitoring.Status(
+            is_healthy=time.monotonic() - self._heard_s < 2 * max(BLOCKED_S_MAX, self._options.lease_s),
+            ready_processes=0 if self._stopping.is_set() else len(ready),
+            running_tasks=sum(process.running for process in self._processes),
+            restarts=self._restarts,
+            stats=self._stats,
+        )
+
+
+def _receipts_by_queue(entries: list[Entry]) -> dict[str, list[str]]:
+    receipts = defaultdict(list)
+    for entry in entries:
+        receipts[entry.queue].append(entry.receipt)
+    return receipts

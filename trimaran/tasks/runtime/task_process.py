@@ -1,0 +1,216 @@
+"""Task processes, which run one task at a time, so that killing the process stops only that task.
+
+The worker process sends `("run", queue, message, lease_ms)`. The task process runs the middleware and the function,
+settles the message, calls the failure hooks, and responds with `("ended", name, outcome, duration_s, is_reusable)`.
+Around the function it sends `("calling", limit_s)` and `("returned",)`. If the process dies or exceeds `limit_s`, the
+worker process records the failure instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.app import App
+from trimaran.tasks.execution import Execution
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.runtime import logs
+from trimaran.tasks.runtime.journal import JournalWriter
+from trimaran.tasks.runtime.options import WorkerOptions, find_app
+from trimaran.tasks.runtime.processes import (
+    Child,
+    Event,
+    Parent,
+    describe_exit,
+    exit_now,
+    ignore_signals,
+    is_worn_out,
+    kill_group,
+    run_loop,
+)
+from trimaran.tasks.runtime.reporting import call_hooks
+from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
+from trimaran.tasks.runtime.suspects import PROCESS_ENDED
+
+IDLE_S = 60.0
+"""A task process exits after this long without a task."""
+EXIT_TIMEOUT_S = 5.0
+"""Time for a task process to run its stop hooks and exit."""
+
+
+class TaskProcesses:
+    """A worker process's pool of task processes. It grows on demand."""
+
+    def __init__(self, options: WorkerOptions, journal: JournalWriter) -> None:
+        self._options, self._journal = options, journal
+        self._idle: list[tuple[Child, float]] = []
+        """Idle processes with the time of their last task, oldest first."""
+        self._exiting: set[asyncio.Task[None]] = set()
+
+    async def run(self, message: AsyncMessage[str]) -> tuple[Event | Exception | None, float]:
+        """Run a message's task in a task process.
+
+        Returns:
+            The process's `ended` event, or the failure that the caller must record, or None if the lease was lost;
+            and the time since the process got the message.
+        """
+        result: Event | Exception | None = None
+        message.logs_failure, started_s = False, time.monotonic()
+        async with message:  # A lost lease cancels this block. At shutdown, it releases the message.
+            child = None
+            try:
+                child, is_ready = self._take()
+                self._journal.set_pid(message, child.pid)
+                if not is_ready and (event := await child.events.get())[0] == "exited":
+                    result = ChildProcessError(
+                        f"{PROCESS_ENDED}{describe_exit(event[1])} while loading the application"
+                    )
+                else:
+                    started_s = time.monotonic()
+                    result = await self._follow(child, message)
+            except OSError as error:
+                result = error
+            finally:
+                if child is not None:
+                    self._put_back(child, result)
+                    self._journal.set_pid(message, 0)
+                if result is None and not message.is_lost:
+                    message.queue.client.leases.recheck(message)
+            message.queue.client.leases.untrack(message)  # Leaving the block must not ack the message.
+        if isinstance(result, Exception):
+            message.queue.client.leases.recheck(message)
+        return result, time.monotonic() - started_s
+
+    def stop_idle(self, idle_s: float = IDLE_S) -> None:
+        """Stop the processes that have been idle for `idle_s`."""
+        while self._idle and self._idle[0][1] + idle_s <= time.monotonic():
+            self._stop(self._idle.pop(0)[0])
+
+    async def close(self) -> None:
+        """Stop all idle processes, and wait until they have exited."""
+        self.stop_idle(0)
+        if self._exiting:
+            await asyncio.wait(self._exiting)
+
+    def _take(self) -> tuple[Child, bool]:
+        """Return a process, and whether it has already loaded the application."""
+        while self._idle:
+            child, _ = self._idle.pop()
+            if not child.has_exited:
+                return child, True
+        return Child(main, self._options), False
+
+    async def _follow(self, child: Child, message: AsyncMessage[str]) -> Event | Exception:
+        leases, limit_s = message.queue.client.leases, None
+        child.send("run", message.queue.name, message.raw, message.lease_ms)
+        while True:
+            try:
+                async with asyncio.timeout(limit_s):
+                    event = await child.events.get()
+            except TimeoutError:
+                await asyncio.sleep(0.01)  # If this process was blocked, the response may be about to be read.
+                if child.events.empty():
+                    return TimeoutError(f"the task exceeded its timeout, and {PROCESS_ENDED}was killed")
+                continue
+            match event:
+                case ("calling", limit_s):
+                    leases.recheck(message)
+                case ("returned",):  # An extension that arrives after the child's nack would lease the message again.
+                    leases.untrack(message)
+                    limit_s = None
+                case ("exited", code):
+                    return ChildProcessError(f"{PROCESS_ENDED}{describe_exit(code)}")
+                case _:
+                    return event
+
+    def _put_back(self, child: Child, result: Event | Exception | None) -> None:
+        if not isinstance(result, tuple):
+            kill_group(child.pid)
+            child.kill()  # It may not have its own group yet.
+        elif result[-1]:
+            self._idle.append((child, time.monotonic()))
+        else:
+            self._stop(child)
+
+    def _stop(self, child: Child) -> None:
+        async def stop() -> None:
+            child.send("stop")
+            try:
+                async with asyncio.timeout(EXIT_TIMEOUT_S):
+                    await child.events.get()
+            except TimeoutError:
+                kill_group(child.pid)
+
+        task = asyncio.create_task(stop())
+        self._exiting.add(task)
+        task.add_done_callback(self._exiting.discard)
+
+
+class _Runner(LocalRunner):
+    """Tells the worker process when the function runs, and when to kill this process."""
+
+    def __init__(self, app: App, parent: Parent) -> None:
+        super().__init__(app)
+        self._parent = parent
+        self.duration_s = 0.0
+
+    def report(self, execution: Execution, duration_s: float) -> None:
+        self.duration_s = duration_s
+        super().report(execution, duration_s)
+
+    async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
+        with self._calling(call.task.timeout_s and call.task.timeout_s + CANCEL_TIMEOUT_S):
+            return await super().run_async(call, coroutine)
+
+    async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
+        with self._calling(call.task.timeout_s):
+            return await self.start_blocking(function)
+
+    @contextmanager
+    def _calling(self, limit_s: float | None) -> Iterator[None]:
+        self._parent.send("calling", limit_s)
+        try:
+            yield
+        finally:
+            self._parent.send("returned")
+
+
+def main(parent: Parent, options: WorkerOptions) -> None:
+    """Run a task process."""
+    if sys.platform != "win32":
+        os.setsid()  # For `kill_group`.
+    logs.install_default_handler()
+    app = find_app(options.target)
+    logs.set_levels(options.log_level)
+    ignore_signals()
+    run_loop(_serve(parent, options, app))
+
+
+async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
+    requests: asyncio.Queue[Event] = asyncio.Queue()
+    parent.listen(requests.put_nowait, lambda: kill_group(os.getpid()))
+    runner, tasks = _Runner(app, parent), 0
+    await call_hooks(app.start_hooks, runner.threads)
+    async with app.create_client() as client:
+        client.leases.is_shared = True
+        parent.send("ready")
+        while (request := await requests.get())[0] == "run":
+            _, queue, raw, lease_ms = request
+            message = AsyncMessage(client.queue(queue, str), raw, lease_ms)
+            execution = await asyncio.create_task(runner.execute(message))
+            if failure := execution.failure:
+                await call_hooks(app.failure_hooks, runner.threads, failure)
+            tasks += 1
+            is_reusable = not (runner.threads.running or is_worn_out(options, tasks))
+            parent.send("ended", execution.name, execution.outcome, runner.duration_s, is_reusable)
+    await call_hooks(app.stop_hooks, runner.threads)
+    if runner.threads.running:  # A cancelled function is still running.
+        with suppress(Exception):
+            await app.close()
+        exit_now(0)

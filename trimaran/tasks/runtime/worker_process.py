@@ -1,0 +1,280 @@
+"""A worker process of `trimaran work`: a `Worker` that cooperates with the supervisor and has task processes.
+
+It sends these events to the supervisor:
+
+- `("loaded", connection)` when it has imported the application, with the arguments for a client.
+- `("ready",)` when it starts to fetch.
+- `("heartbeat", running, stats)` several times a second.
+- `("retiring", reason)` when it takes no more tasks and should be replaced.
+- `("failed", is_usage_error, text)` if it cannot work at all.
+- `("stopped", was_interrupted)` when it has shut down. An exit without this event is a crash.
+
+It receives `("stop",)` and `("force_stop",)`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import os
+import signal
+import time
+from collections.abc import Awaitable
+from contextlib import AsyncExitStack, suppress
+from typing import Any
+
+import msgspec
+
+from trimaran.client.client import AsyncClient
+from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.app import App
+from trimaran.tasks.execution import Execution
+from trimaran.tasks.hooks import Failure
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.runtime import logs
+from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal, JournalWriter
+from trimaran.tasks.runtime.monitoring import Stats
+from trimaran.tasks.runtime.options import WorkerOptions, find_app
+from trimaran.tasks.runtime.processes import Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
+from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
+from trimaran.tasks.runtime.suspects import Turn
+from trimaran.tasks.runtime.task_process import TaskProcesses
+from trimaran.tasks.worker import Worker
+
+HEARTBEAT_S = 0.25
+"""Interval between heartbeats, or a tenth of the lease if that is shorter."""
+BLOCKED_S = 0.25
+"""A heartbeat that is this late shows that a task has blocked the event loop."""
+SUSPECTS_MAX = 4
+"""The most suspects that run at the same time, each in its own task process."""
+log = logging.getLogger("trimaran")
+
+
+class _Named(msgspec.Struct):
+    task: str
+
+
+_read_name = msgspec.json.Decoder(_Named).decode
+
+
+class _Runner(LocalRunner):
+    """Counts attempts, and has the supervisor enforce the timeouts of coroutines that cannot be cancelled."""
+
+    def __init__(self, app: App, journal: JournalWriter, stats: Stats | None) -> None:
+        super().__init__(app)
+        self._journal, self.stats = journal, stats
+        self.blocked_s = 0.0
+        """The total time for which the event loop has been blocked."""
+        self.inconclusive: set[AsyncMessage[str]] = set()
+        """Messages whose timeout may be the fault of another task. They run again in a task process."""
+
+    def report(self, execution: Execution, duration_s: float) -> None:
+        if execution.message not in self.inconclusive:
+            super().report(execution, duration_s)
+            self.count(execution.name, execution.outcome, duration_s)
+
+    def count(self, name: str, outcome: str, duration_s: float) -> None:
+        if self.stats is not None:  # Unknown names come from messages, so their number has no limit.
+            self.stats.add(name if name in self._app.tasks else "", outcome, duration_s)
+
+    async def limit(self, call: Call, work: Awaitable[Any]) -> Any:
+        message, timeout_s, blocked_s = call.message, call.task.timeout_s, self.blocked_s
+        assert message is not None
+        assert timeout_s is not None
+        deadline_s = time.monotonic() + timeout_s
+        self._journal.set_deadline(message, deadline_s + CANCEL_TIMEOUT_S)
+        try:
+            return await super().limit(call, work)
+        except TimeoutError:
+            if time.monotonic() < deadline_s or self.blocked_s - blocked_s < timeout_s / 10:
+                raise
+            self.inconclusive.add(message)
+            message.queue.client.leases.untrack(message)  # This makes the execution leave the message unsettled.
+            raise RetryLater from None
+        finally:
+            self._journal.set_deadline(message, 0)
+
+
+class SupervisedWorker(Worker):
+    """The worker of a worker process. If `is_temporary`, it only runs the suspects that it finds in the journal."""
+
+    def __init__(
+        self, app: App, options: WorkerOptions, parent: Parent, journal: Journal, turn: Turn, is_temporary: bool
+    ) -> None:
+        super().__init__(
+            app, concurrency=options.concurrency, queues=options.queues, grace=options.grace_s, lease=options.lease_s
+        )
+        self._options, self._parent, self._turn, self._is_temporary = options, parent, turn, is_temporary
+        self._inherited, self._journal = journal, JournalWriter(journal)
+        self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
+        self._task_processes = TaskProcesses(options, self._journal)
+        self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
+        self._started = 0
+        self._killable = {
+            name
+            for name, task in app.tasks.items()
+            if task.timeout_s is not None and not inspect.iscoroutinefunction(task.function)
+        }
+        """The tasks that always run in a task process, because a thread cannot be stopped at their timeout."""
+
+    def retire(self, reason: str) -> None:
+        """Take no more tasks, and exit when the running ones have finished. The supervisor starts a replacement."""
+        if not self.is_stopping:
+            self._stop.set()
+            self._parent.send("retiring", reason)
+
+    async def send_heartbeats(self) -> None:
+        """Report to the supervisor, and do periodic housekeeping, until cancelled."""
+        interval_s = min(HEARTBEAT_S, self._options.lease_s / 10)
+        while True:
+            self.send_heartbeat()
+            self._journal.sweep()
+            self._task_processes.stop_idle()
+            if self._runner.threads.abandoned >= self.concurrency:
+                self.retire("stuck_threads")
+            elif reason := is_worn_out(self._options, self._started):
+                self.retire(reason)
+            due_s = time.monotonic() + interval_s
+            await asyncio.sleep(interval_s)
+            if (late_s := time.monotonic() - due_s) > BLOCKED_S:
+                self._runner.blocked_s += late_s
+
+    def send_heartbeat(self) -> None:
+        """Send the number of running tasks, and the statistics since the previous heartbeat."""
+        stats = self._runner.stats
+        self._parent.send("heartbeat", self._busy, stats)
+        if stats is not None:
+            self._runner.stats = Stats()
+
+    async def _start_fetching(self, client: AsyncClient) -> None:
+        client.leases.is_shared = True
+        await asyncio.gather(*(self._adopt(client, entry) for entry in self._inherited.entries()))
+        if self._is_temporary:
+            self._stop.set()
+        else:
+            await super()._start_fetching(client)
+        self._parent.send("ready")
+
+    async def _adopt(self, client: AsyncClient, entry: Entry) -> None:
+        """Run a task that was running when the previous process died, under the same lease and attempt."""
+        queue, listed = client.queue(entry.queue, str), None
+        with suppress(APIError):
+            while listed is None:
+                with suppress(Unavailable):
+                    listed = await client.request("GET", f"{queue.path}/messages/{entry.id}")
+        if listed is not None and (listed["state"], listed["attempts"]) == ("leased", entry.attempt):
+            raw = listed | {"receipt": entry.receipt, "attempt": entry.attempt}
+            message = AsyncMessage(queue, raw, round(1000 * self._options.lease_s), is_repeat=True)
+            self._journal.add(message, RUNNING)
+            self._prefetcher.unsettled[message.receipt] = message
+            self._busy += 1
+            self._spawn(self._process(message, is_suspect=True))
+        self._inherited.remove(entry)
+
+    async def _shut_down(self) -> None:
+        await super()._shut_down()
+        await self._task_processes.close()
+
+    def _dispatch(self, error: Exception | None) -> None:
+        for message in reversed(self._prefetcher.fetched.values()):
+            if not self._journal.add(message):
+                break
+        super()._dispatch(error)
+
+    def _start_task(self, message: AsyncMessage[str]) -> None:
+        super()._start_task(message)
+        self._started += 1
+        if self._started == self._options.tasks_max:
+            self.retire("max_tasks")
+
+    async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Failure | None:
+        self._journal.start(message)
+        try:
+            if self._killable and _name_of(message) in self._killable:
+                return await self._execute_apart(message, is_suspect=False)
+            if not is_suspect:
+                execution = await self._runner.execute(message)
+                if message not in self._runner.inconclusive:
+                    return execution.failure
+                self._runner.inconclusive.remove(message)
+                message.queue.client.leases.recheck(message)
+            return await self._execute_apart(message, is_suspect=True)
+        finally:
+            self._journal.finish(message)
+
+    async def _execute_apart(self, message: AsyncMessage[str], *, is_suspect: bool) -> Failure | None:
+        """Run a task in a task process. That process calls the failure hooks itself, unless it dies."""
+        async with AsyncExitStack() as stack:
+            if is_suspect:
+                await stack.enter_async_context(self._suspect_slots)
+            result, duration_s = await self._task_processes.run(message)
+        if isinstance(result, Exception):
+            return (await self._runner.execute(message, result, duration_s)).failure
+        if result is None:
+            self._runner.count(_name_of(message), "interrupted", duration_s)
+        else:
+            self._runner.count(*result[1:4])
+        return None
+
+
+def _name_of(message: AsyncMessage[str]) -> str:
+    """Return the name of a message's task, or "" if the message is not a task call."""
+    try:
+        return _read_name(message.body).task
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return ""
+
+
+def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, is_temporary: bool) -> None:
+    """Run a worker process."""
+    logs.install_default_handler()
+    try:
+        app = find_app(options.target)
+    except (ValueError, TrimaranError) as error:
+        parent.send("failed", isinstance(error, ValueError), str(error))
+        return
+    logs.set_levels(options.log_level)
+    ignore_signals()
+    from_environment = {"urls": "TRIMARAN_URL", "key": "TRIMARAN_KEY", "ca": "TRIMARAN_CA"}  # The import may set them.
+    parent.send("loaded", {name: app.connection[name] or os.getenv(each) for name, each in from_environment.items()})
+    run_loop(_work(parent, SupervisedWorker(app, options, parent, journal, turn, is_temporary)))
+
+
+async def _work(parent: Parent, worker: SupervisedWorker) -> None:
+    loop = asyncio.get_running_loop()
+
+    def on_command(command: Event) -> None:
+        worker.stop()
+        if command[0] == "force_stop":
+            worker.force_stop()
+
+    def on_supervisor_exit() -> None:
+        loop.call_soon_threadsafe(on_command, ("force_stop",))
+        time.sleep(3 * CANCEL_TIMEOUT_S)
+        exit_now(1)
+
+    def on_heartbeats_end(task: asyncio.Task[None]) -> None:
+        log.error(
+            "a task has cancelled the worker's own coroutines", exc_info=not task.cancelled() and task.exception()
+        )
+        exit_now(1)
+
+    parent.listen(on_command, on_supervisor_exit)
+    signal.signal(signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(worker.retire, "signal"))
+    heartbeats = asyncio.create_task(worker.send_heartbeats())
+    heartbeats.add_done_callback(on_heartbeats_end)
+    try:
+        await worker.run()
+    except TrimaranError as error:
+        parent.send("failed", False, str(error))
+    heartbeats.remove_done_callback(on_heartbeats_end)
+    heartbeats.cancel()
+    ignore_signals()
+    worker.send_heartbeat()
+    parent.send("stopped", worker.was_interrupted)
+    if worker.has_running_tasks:  # A normal exit could wait for those tasks.
+        await worker.app.close()
+        log.warning("exiting with tasks still running: they did not stop when they were cancelled")
+        exit_now(1)
