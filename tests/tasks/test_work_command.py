@@ -25,7 +25,7 @@ from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.processes
 extended = pytest.mark.extended
-TIMEOUT_S = 90
+TIMEOUT_S = 30
 ROOT = Path(__file__).parents[2]
 
 
@@ -95,9 +95,8 @@ async def result(job):
 
 async def test_crash_costs_only_the_culprit_its_attempts(work):
     work.start("--concurrency", "2", WORK_ATTEMPTS="2")
-    await work.until(lambda: "worker started" in work.log, "the worker has set the queue's attempts")
-    await work.client.queue("tasks").create(attempts_max=2)
     healthy, culprit = await unruly.waits.aenqueue("end"), await unruly.crashes.aenqueue("crash")
+    await work.has("crashes", 1)
     await work.has("waits", 1)
     work.unblock("crash")
     with pytest.raises(TaskFailed, match="its process was killed by SIGKILL"):
@@ -116,7 +115,6 @@ async def test_crash_releases_prefetched_jobs_without_counting_an_attempt(work):
     jobs = await asyncio.gather(*(unruly.quick.aenqueue() for _ in range(200)))
     culprit = await unruly.crashes.aenqueue("crash")
     jobs += await asyncio.gather(*(unruly.quick.aenqueue() for _ in range(30)))
-    await work.client.queue("tasks").create(attempts_max=2)
     work.start("--concurrency", "1", "--lease", "10m", WORK_ATTEMPTS="2")
     with pytest.raises(TaskFailed):
         await result(culprit)

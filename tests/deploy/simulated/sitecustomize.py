@@ -29,6 +29,7 @@ IMPORTED_FIRST = (
     "multiprocessing.connection",
     "multiprocessing.popen_spawn_posix",
     "multiprocessing.resource_tracker",
+    "multiprocessing.sharedctypes",
     "rich.console",
     "ssl",
     "urllib.request",
