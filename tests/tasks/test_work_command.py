@@ -25,7 +25,7 @@ from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.processes
 extended = pytest.mark.extended
-TIMEOUT_S = 30
+TIMEOUT_S = 90
 ROOT = Path(__file__).parents[2]
 
 

@@ -79,6 +79,7 @@ sys.addaudithook(refuse_linux_calls)
 remove(LINUX_ONLY)
 if sys.platform == "win32":
     remove(POSIX_ONLY)
+    sys.modules["multiprocessing.heap"].Arena._dir_candidates = []  # Choosing among them needs `os.statvfs`.
     sys.modules.update(dict.fromkeys(POSIX_MODULES))
     asyncio.SelectorEventLoop.add_signal_handler = not_implemented
     asyncio.SelectorEventLoop.add_reader = not_implemented

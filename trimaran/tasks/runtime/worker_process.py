@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import math
 import os
 import signal
 import time
@@ -65,10 +66,21 @@ class _Runner(LocalRunner):
     def __init__(self, app: App, journal: JournalWriter, stats: Stats | None) -> None:
         super().__init__(app)
         self._journal, self.stats = journal, stats
-        self.blocked_s = 0.0
-        """The total time for which the event loop has been blocked."""
+        self._blocked_s, self._wake_s = 0.0, math.inf
         self.inconclusive: set[AsyncMessage[str]] = set()
         """Messages whose timeout may be the fault of another task. They run again in a task process."""
+
+    @property
+    def blocked_s(self) -> float:
+        """The total time for which the event loop has been blocked, as measured by `pause`."""
+        late_s = time.monotonic() - self._wake_s
+        return self._blocked_s + (late_s if late_s > BLOCKED_S else 0)
+
+    async def pause(self, duration_s: float) -> None:
+        """Sleep, and count a late wake-up as blocked time."""
+        self._wake_s = time.monotonic() + duration_s
+        await asyncio.sleep(duration_s)
+        self._blocked_s, self._wake_s = self.blocked_s, math.inf
 
     def report(self, execution: Execution, duration_s: float) -> None:
         if execution.message not in self.inconclusive:
@@ -136,10 +148,7 @@ class SupervisedWorker(Worker):
                 self.retire("stuck_threads")
             elif reason := is_worn_out(self._options, self._started):
                 self.retire(reason)
-            due_s = time.monotonic() + interval_s
-            await asyncio.sleep(interval_s)
-            if (late_s := time.monotonic() - due_s) > BLOCKED_S:
-                self._runner.blocked_s += late_s
+            await self._runner.pause(interval_s)
 
     def send_heartbeat(self) -> None:
         """Send the number of running tasks, and the statistics since the previous heartbeat."""
