@@ -56,12 +56,14 @@ test: $(VENV)/ready
 	@$(BIN)/python -m tests.clients.npm
 	@$(BIN)/python -m tests.clients.suites
 	@$(BIN)/python -m tests.deploy.promtool
+	@$(BIN)/python -m tests.deploy.helm
 	@$(BIN)/python -m tests.console.browser
 	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
 	$(BIN)/python -m pytest -m "alone and not extended" $(ALONE)
 
 test-extended: $(VENV)/ready
 	@$(BIN)/python -m tests.chaos --install
+	@$(BIN)/python -m tests.deploy.helm
 	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
 	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
 

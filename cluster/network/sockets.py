@@ -9,8 +9,10 @@ code that checks the hello.
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import os
 import socket
+import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -61,28 +63,46 @@ def listening_hosts(host: str) -> list[str]:
 async def dial(connection: Connection, address: str, name: str, tls: Tls | None) -> None:
     """Connect to the node `name` at "HOST:PORT", or to this node at "unix:PATH", which is never encrypted.
 
-    Raises `ConnectionError` with the reason if connecting fails or takes longer than `HELLO_TIMEOUT_S`.
+    A host name is resolved at every call, and its addresses are tried in turn. Raises `ConnectionError` with the reason
+    if connecting fails, or takes longer than `HELLO_TIMEOUT_S` for each address.
     """
-    loop = asyncio.get_running_loop()
     try:
-        async with asyncio.timeout(HELLO_TIMEOUT_S):
-            if address.startswith("unix:"):
-                await loop.create_unix_connection(lambda: connection, address.removeprefix("unix:"))
-            elif tls is None:
-                await loop.create_connection(lambda: connection, *split_address(address))
-            else:
-                connection.needs_certificate, connection.expects = True, name
-                await loop.create_connection(
-                    lambda: connection,
-                    *split_address(address),
-                    ssl=tls.client_context(),
-                    server_hostname=name,
-                    ssl_handshake_timeout=HELLO_TIMEOUT_S,
-                    ssl_shutdown_timeout=TLS_SHUTDOWN_TIMEOUT_S,
+        if address.startswith("unix:"):
+            async with asyncio.timeout(HELLO_TIMEOUT_S):
+                await asyncio.get_running_loop().create_unix_connection(
+                    lambda: connection, address.removeprefix("unix:")
                 )
-    except (OSError, TimeoutError, UnicodeError) as error:
+            return None
+        host, port = split_address(address)
+        *earlier, last = await _resolve(host, port)
+        for each in earlier:
+            try:
+                return await _connect(connection, each, port, name, tls)
+            except OSError as error:  # includes a timeout, as when a firewall drops IPv6 but not IPv4
+                if isinstance(error, ssl.SSLError) or connection.transport is not None or connection.decided.is_set():
+                    raise  # a peer was reached, so this is the cause to report
+        await _connect(connection, last, port, name, tls)
+    except (OSError, UnicodeError) as error:
         connection.close()
         raise ConnectionError(connection.cause or describe_error(error)) from error
+
+
+async def _resolve(host: str, port: int) -> list[str]:
+    with suppress(ValueError):
+        return [str(ipaddress.ip_address(host))]
+    async with asyncio.timeout(HELLO_TIMEOUT_S):
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(str(address[0]) for *_, address in found))
+
+
+async def _connect(connection: Connection, host: str, port: int, name: str, tls: Tls | None) -> None:
+    options: dict[str, Any] = {}
+    if tls is not None:
+        connection.needs_certificate, connection.expects = True, name
+        options = {"ssl": tls.client_context(), "server_hostname": name, "ssl_handshake_timeout": HELLO_TIMEOUT_S}
+        options["ssl_shutdown_timeout"] = TLS_SHUTDOWN_TIMEOUT_S
+    async with asyncio.timeout(HELLO_TIMEOUT_S):
+        await asyncio.get_running_loop().create_connection(lambda: connection, host, port, **options)
 
 
 async def keep_dialling(

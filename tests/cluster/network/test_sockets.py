@@ -415,3 +415,21 @@ async def test_unix_socket_is_private_regardless_of_umask(tmp_path: Path) -> Non
     finally:
         os.umask(before)
         await served.port_.close()
+
+
+async def test_dial_tries_the_next_address_of_a_host_name_if_one_is_silent(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def two_addresses(*_: object) -> list[str]:
+        return ["127.0.0.2", "127.0.0.1"]
+
+    monkeypatch.setattr(sockets, "_resolve", two_addresses)
+    async with host(authority.tls("n1")) as (served, port):
+        with socket.create_server(("127.0.0.2", port)):  # never responds
+            lost: list[Connection] = []
+            connection = Connection(lambda *_: None, lost.append)
+            await dial(connection, f"localhost:{port}", "n1", authority.tls("n2"))
+            connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", "n2")))
+            await until(lambda: "n2" in served.met)
+            assert not lost
+            connection.close()

@@ -1,0 +1,6 @@
+apiVersion: v2
+name: trimaran
+description: A durable, highly available message queue over plain HTTP
+type: application
+version: 0.1.0
+kubeVersion: ">=1.25.0-0"

@@ -1,0 +1,73 @@
+{{/* The name of the StatefulSet and of the clients' Service. A pod's name is also its node's name. */}}
+{{- define "trimaran.name" -}}
+{{ contains "trimaran" .Release.Name | ternary .Release.Name (printf "%s-trimaran" .Release.Name) }}
+{{- end }}
+
+{{/* These select the pods, so they must never change. */}}
+{{- define "trimaran.selector" -}}
+app.kubernetes.io/name: trimaran
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "trimaran.labels" -}}
+{{ include "trimaran.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{- define "trimaran.scheme" -}}
+{{ .Values.plainHttp | ternary "http" "https" }}
+{{- end }}
+
+{{- define "trimaran.sealKeySecret" -}}
+{{ .Values.sealKey.existingSecret | default (printf "%s-seal-key" (include "trimaran.name" .)) }}
+{{- end }}
+
+{{/* The configuration file. The node's name comes from the environment. */}}
+{{- define "trimaran.config" -}}
+{{- $name := include "trimaran.name" . -}}
+# A subdirectory, because some provisioners make a volume's root writable by all users, which a node refuses.
+data = "/data/node"
+http = "*:7700"
+raft = "*:7800"
+seal_key = "/etc/trimaran/seal/seal.key"
+{{- if .Values.plainHttp }}
+plain_http = true
+{{- else }}
+https_cert = "/etc/trimaran/https/tls.crt"
+https_key = "/etc/trimaran/https/tls.key"
+{{- end }}
+{{- range $setting, $value := .Values.config }}
+{{ $setting }} = {{ toRawJson $value }}
+{{- end }}
+
+[peers]
+{{- range until (int .Values.replicas) }}
+{{ $name }}-{{ . }} = "{{ $name }}-{{ . }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:7800"
+{{- end }}
+{{- end }}
+
+{{/* The fields that the node's container and the backup container share. */}}
+{{- define "trimaran.container" -}}
+image: {{ .Values.image | quote }}
+imagePullPolicy: {{ .Values.imagePullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+env:
+  - name: TRIMARAN_NODE
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  # For commands that you run with `kubectl exec`.
+  - name: TRIMARAN_URL
+    value: {{ include "trimaran.scheme" . }}://localhost:7700
+{{- end }}
+
+{{- define "trimaran.mounts" -}}
+- {name: data, mountPath: /data}
+- {name: config, mountPath: /etc/trimaran/config, readOnly: true}
+- {name: seal, mountPath: /etc/trimaran/seal, readOnly: true}
+{{- if not .Values.plainHttp }}
+- {name: https, mountPath: /etc/trimaran/https, readOnly: true}
+{{- end }}
+{{- end }}

@@ -1,0 +1,130 @@
+{{- $name := include "trimaran.name" . }}
+{{- $scheme := include "trimaran.scheme" . | upper }}
+{{- $backup := and .Values.backup.enabled .Values.backup }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "trimaran.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $name }}-nodes
+  # No node is ready without a majority, so the pods must start together.
+  podManagementPolicy: Parallel
+  # An update restarts the next pod only when the previous one has caught up, and has then stayed ready for this long.
+  minReadySeconds: 10
+  updateStrategy:
+    type: {{ .Values.updateStrategy }}
+    {{- if eq .Values.updateStrategy "RollingUpdate" }}
+    rollingUpdate: {partition: 0}
+    {{- end }}
+  selector:
+    matchLabels: {{- include "trimaran.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- merge (include "trimaran.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: node
+        checksum/config: {{ include "trimaran.config" . | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      # Kubernetes would otherwise set TRIMARAN_* variables, which a node reads as settings.
+      enableServiceLinks: false
+      # Covers the preStop delay, the handover of leadership, and the requests in flight.
+      terminationGracePeriodSeconds: 45
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+        fsGroupChangePolicy: OnRootMismatch
+        {{- with .Values.podSecurityContext }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
+      {{- with get $.Values $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      {{- $pods := dict "matchLabels" (include "trimaran.selector" . | fromYaml) }}
+      {{- $machine := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $machine }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $machine }}}]
+          {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {{ toJson $pods }}
+      containers:
+        - name: node
+          {{- include "trimaran.container" . | nindent 10 }}
+          ports:
+            - {name: api, containerPort: 7700}
+            - {name: raft, containerPort: 7800}
+          {{- if .Values.maintenance }}
+          command: [sh, -c, "trap exit TERM; sleep infinity & wait"]
+          {{- with .Values.backup.envSecret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
+          {{- else }}
+          command: [trimaran, serve, --config, /etc/trimaran/config/trimaran.toml]
+          # A restart does not help a node that is catching up or has no leader, so only readiness uses /readyz.
+          startupProbe:
+            httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: api, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+          lifecycle:
+            # Keep accepting connections until the Service has dropped this pod.
+            preStop: {exec: {command: [sleep, "5"]}}
+          {{- end }}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            {{- include "trimaran.mounts" . | nindent 12 }}
+            - {name: tmp, mountPath: /tmp}
+            {{- if and $backup .Values.maintenance }}
+            {{- include "trimaran.backupMounts" . | nindent 12 }}
+            {{- end }}
+        {{- if and $backup (not .Values.maintenance) }}
+        - {{- include "trimaran.backupContainer" . | nindent 10 }}
+        {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        - {name: config, configMap: {name: {{ $name }}}}
+        # 288 is the mode 0440.
+        - {name: seal, secret: {secretName: {{ include "trimaran.sealKeySecret" . | quote }}, defaultMode: 288}}
+        {{- with .Values.https.existingSecret }}
+        - {name: https, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+        {{- end }}
+        {{- with $backup }}
+        - {name: backup-key, secret: {secretName: {{ quote .keySecret }}, defaultMode: 288}}
+        {{- with .volume }}
+        - {{ merge (dict "name" "backups") . | toJson }}
+        {{- end }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}

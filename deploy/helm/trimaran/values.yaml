@@ -1,0 +1,89 @@
+# See docs/operate/kubernetes.md. Required: `image`, and either `https.existingSecret` or `plainHttp`.
+
+# No image is published: build deploy/compose/Dockerfile, push it, and name it here with its tag or digest.
+image: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The number of nodes. Changing it later needs a membership change first.
+replicas: 3
+
+https:
+  # A Secret with tls.crt and tls.key, and with ca.crt if the CA is private. Nodes reload it when it is renewed.
+  existingSecret: ""
+# Serve clients without TLS, behind a service mesh or on a trusted network. Nodes always use TLS with each other.
+plainHttp: false
+
+sealKey:
+  # A Secret with seal.key. By default the chart creates one, and keeps it across upgrades and after an uninstall.
+  # Set this if a tool renders the chart without access to the cluster, as Argo CD does.
+  existingSecret: ""
+
+# Further node settings, named as in the configuration file: {gateways: 2, public_url: "https://queues.example.com"}.
+config: {}
+
+storage:
+  # Kubernetes does not allow these to change after the installation. Use block storage, not NFS.
+  size: 20Gi
+  className: ""
+
+# There is no CPU limit, because a throttled leader misses heartbeats.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# "required" puts every node on another machine. Use "preferred" only for a trial on fewer machines.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+serviceAccountName: ""
+podAnnotations: {}
+podLabels: {}
+# On OpenShift, which assigns the ids, set these three to null.
+podSecurityContext:
+  runAsUser: 7700
+  runAsGroup: 7700
+  fsGroup: 7700
+clusterDomain: cluster.local
+
+# With OnDelete, you restart each pod yourself after `trimaran cluster may-stop`.
+updateStrategy: RollingUpdate
+# Upgrade even though a pod is not ready, or `replicas` has changed.
+skipUpgradeChecks: false
+# Run idle pods instead of nodes, so that you can restore or recover their volumes with `kubectl exec`.
+maintenance: false
+
+backup:
+  enabled: false
+  # s3://BUCKET/PATH, or /backups for `volume`.
+  destination: ""
+  # A Secret with backup.key, from `trimaran backup key`.
+  keySecret: ""
+  # A Secret of environment variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
+  envSecret: ""
+  # A volume that all pods can mount at /backups: {nfs: {server: nas.example, path: /trimaran}}.
+  volume: {}
+  every: 15m
+  keep: 7d
+  follow: false
+  # The number of the pod that takes the backups.
+  pod: 0
+  # Every pod reserves the requests, although only one takes backups.
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
+serviceMonitor:
+  enabled: false
+  # A Secret with the id (`username`) and the secret (`password`) of an access key that has the role `monitor`.
+  keySecret: ""
+  # With HTTPS: whether to trust the ca.crt in `https.existingSecret`, and the name to expect in the certificate.
+  privateCa: true
+  serverName: ""  # default: SERVICE.NAMESPACE.svc
+  interval: 15s
+  labels: {}

@@ -1,0 +1,91 @@
+"""Does a kubelet's work for the rendered chart: fills the volumes, and runs the containers' commands on machines.
+
+Paths are moved below /run. Commands, configuration, ports and DNS names are used as they were rendered.
+"""
+
+import asyncio
+import base64
+import os
+import re
+import signal
+from pathlib import Path
+
+from tests.deploy.helm import NAMESPACE
+from tests.deploy.machines import Machines, output
+from tests.processes.nodes import Node
+
+_MOUNT_PATHS = re.compile(r"(?<![\w/])/(?=data\b|etc/trimaran\b|backups\b|tmp\b)")
+
+
+def relocated(text: str) -> str:
+    return _MOUNT_PATHS.sub("/run/pod/", text)
+
+
+class Pod:
+    """One pod of the StatefulSet. `secrets` has the files of the Secrets that the chart does not create."""
+
+    def __init__(self, machines: Machines, objects: dict, secrets: dict[str, dict[str, bytes]], number: int) -> None:
+        self._machines, self.objects, self._secrets = machines, objects, secrets
+        self.name = f"trimaran-{number}"
+        service = objects["StatefulSet/trimaran"]["spec"]["serviceName"]
+        self.host = f"{self.name}.{service}.{NAMESPACE}.svc.cluster.local"
+        self.machine = ""
+        self.containers: dict[str, Node] = {}
+
+    @property
+    def spec(self) -> dict:
+        return self.objects["StatefulSet/trimaran"]["spec"]["template"]["spec"]
+
+    def volume(self, name: str) -> Path:
+        return self._machines.directory / ("shared" if name == "backups" else self.name) / name
+
+    def start(self, machine: str) -> None:
+        """Start each container's command as PID 1."""
+        self.machine = machine
+        self.volume("data").mkdir(parents=True, exist_ok=True)
+        self.volume("data").chmod(0o2777)  # as local-path and hostPath provisioners leave it
+        for volume in self.spec["volumes"]:
+            self._fill(volume)
+        for container in self.spec["containers"]:
+            command = map(relocated, (*container["command"], *container.get("args", ())))
+            argv = (*self._prefix(container), "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", *command)
+            self.containers[container["name"]] = self._machines.start(f"{self.name}-{container['name']}", argv)
+
+    async def stop(self) -> None:
+        """Send SIGTERM to each container's PID 1, and check that it exits cleanly within the grace period."""
+        for container in self.containers.values():
+            os.kill(container.children()[0], signal.SIGTERM)
+        for name, container in self.containers.items():
+            code = await asyncio.to_thread(container.process.wait, self.spec["terminationGracePeriodSeconds"])
+            assert code == 0, f"{self.name} {name}: {code}"
+        self.containers.clear()
+
+    async def exec(self, *command: str) -> str:
+        """Run a command as `kubectl exec` does."""
+        return await output(*self._prefix(self.spec["containers"][0]), *map(relocated, command))
+
+    def _prefix(self, container: dict) -> tuple[str, ...]:
+        mounts = {relocated(mount["mountPath"]): self.volume(mount["name"]) for mount in container["volumeMounts"]}
+        own_name = {"fieldRef": {"fieldPath": "metadata.name"}}
+        variables = [
+            f"{v['name']}={self.name if v.get('valueFrom') == own_name else v['value']}" for v in container["env"]
+        ]
+        return (*self._machines.prefix(self.machine, mounts), "TMPDIR=/run/pod/tmp", *variables)
+
+    def _fill(self, volume: dict) -> None:
+        """Write a volume's files behind symbolic links, as a kubelet does."""
+        files = {}
+        if "configMap" in volume:
+            data = self.objects[f"ConfigMap/{volume['configMap']['name']}"]["data"]
+            files = {name: relocated(text).encode() for name, text in data.items()}
+        elif secret := volume.get("secret", {}).get("secretName"):
+            files = self._secrets.get(secret) or {
+                name: base64.b64decode(text) for name, text in self.objects[f"Secret/{secret}"]["data"].items()
+            }
+        (directory := self.volume(volume["name"])).mkdir(parents=True, exist_ok=True)
+        for name, content in files.items():
+            (file := directory / "..data" / name).parent.mkdir(exist_ok=True)
+            file.write_bytes(content)
+            file.chmod(volume.get("secret", {}).get("defaultMode", 0o644))
+            if not (directory / name).is_symlink():
+                (directory / name).symlink_to(f"..data/{name}")
