@@ -157,6 +157,7 @@ async def test_proxy_passes_signed_sqs_requests(site, proxy):
 
 
 @each_proxy
+@pytest.mark.extended
 async def test_proxy_passes_the_largest_requests(site, proxy):
     queue = f"{site.urls[proxy]}/v1/queues/large-{proxy}"
     await site.ok("PUT", queue, {})
