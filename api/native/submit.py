@@ -151,7 +151,8 @@ async def submit(
     if len(block) > INLINE_BYTES:
         await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
     if CHANGE in request and not is_query(operation):
-        execute = partial(Submitter(request).execute, reservation_of(request), operation, block, as_problem, old)
+        submitter = Submitter(request.app, request[GRANT])
+        execute = partial(submitter.execute, reservation_of(request), operation, block, as_problem, old)
         return await with_details(request, operation, execute)
     return await Submitter(request.app, request[GRANT]).execute(
         reservation_of(request), operation, block, as_problem, old
