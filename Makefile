@@ -84,7 +84,7 @@ LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate -
 	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
 lock:
 	$(LOCK) --extra tracing --extra s3 --group dev --output-file requirements.lock
-	$(LOCK) --constraint requirements.lock --output-file requirements-node.lock
+	$(LOCK) --extra s3 --constraint requirements.lock --output-file requirements-node.lock
 
 bench: $(VENV)/ready
 	$(BIN)/python -m benchmarks.local $(BENCH)

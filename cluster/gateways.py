@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 import structlog
@@ -29,11 +30,14 @@ from trimaran.cluster.network.wire import (
     REPORT,
     AuditRequest,
     AuditResponse,
+    BackupLogRequest,
+    BackupSnapshotRequest,
     Connection,
     ControlRequest,
     ControlResponse,
     DigestRequest,
     DigestResponse,
+    Hello,
     KeyUsageRequest,
     KeyUsageResponse,
     LocalReadRequest,
@@ -53,6 +57,7 @@ from trimaran.cluster.network.wire import (
     control_request_decoder,
 )
 from trimaran.cluster.raft.tuning import TICK_S
+from trimaran.cluster.replica.backup_source import refusal_of
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.runtime import garbage_collection
@@ -151,8 +156,12 @@ class Gateways:
         self._check_local_gateways()
         await self._local_gone
 
+    def _gateway_hellos(self) -> list[Hello]:
+        """Return the hellos of the connected gateways, without those of backup processes."""
+        return [each.peer for each in self._connected if each.peer is not None and not each.peer.is_backup]
+
     def _check_local_gateways(self) -> None:
-        own = (gateway for gateway in self._connected if gateway.peer and gateway.peer.name == self._node)
+        own = (peer.name == self._node for peer in self._gateway_hellos())
         if self._local_gone is not None and not self._local_gone.done() and not any(own):
             self._local_gone.set_result(None)
 
@@ -188,7 +197,7 @@ class Gateways:
             case MetricsRequest():
                 self._metrics[gateway] = (request.name, request.own)
                 shard = self._measure()
-                shard.gateways = len(self._connected)
+                shard.gateways = len(self._gateway_hellos())
                 _respond(gateway, MetricsResponse(request.number, shard, dict(self._metrics.values())))
             case AuditRequest():
                 named = [msgspec.structs.replace(record, node=self._node) for record in request.records]
@@ -207,6 +216,11 @@ class Gateways:
             case ResyncRequest():
                 self._lifecycle.resync(request.source)
                 _respond(gateway, ResyncResponse(request.number))
+            case BackupSnapshotRequest() | BackupLogRequest():
+                if isinstance(replica := self._lifecycle.replica, RepairStub):
+                    _respond(gateway, refusal_of(self._node, request))
+                else:
+                    replica.backups.on_request(gateway, request, partial(_respond, gateway))
 
     def _resources(self, number: int) -> ResourcesResponse:
         shard = self._measure()

@@ -103,6 +103,7 @@ def test_unit_of_work_does_not_import_the_rules() -> None:
     ("library", "homes"),
     [
         ("lmdb", {"storage/database/lmdb_tables.py"}),
+        ("obstore", {"cluster/backup/s3.py"}),
         ("pysyncobj", {"cluster/raft/pysyncobj_adapter.py"}),
     ],
 )

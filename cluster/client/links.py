@@ -97,6 +97,8 @@ class Links:
         self.leader: Leader | None = None
         self.has_old_idempotency_keys = False
         """Whether idempotency records from before a store migration may still exist."""
+        self.is_backup = False
+        """Whether the links belong to a backup process. Set this before `start`."""
         self.own = Link()
         self._addresses = {node: own}
         self._links = {node: self.own}
@@ -227,7 +229,7 @@ class Links:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
             return str(error)
-        hello = Hello(VERSION, self.cluster, 0, "gateway", self._node, level_max=LEVEL_MAX)
+        hello = Hello(VERSION, self.cluster, 0, "gateway", self._node, level_max=LEVEL_MAX, is_backup=self.is_backup)
         connection.send(HELLO, msgspec.json.encode(hello))
         try:
             await self._wait_until_lost(name, connection, lost)

@@ -25,6 +25,7 @@ import msgspec
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.tls import certified_name, describe_error
+from trimaran.cluster.raft.messages import SnapshotChunk, SnapshotRequest
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import OutcomeT_co, Query
@@ -58,7 +59,8 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     the `address` at which peers can reach it, and in `data` the random ID of its store.
 
     level: the level that a replica has applied. level_max: the highest level that the sender supports. migrated_index:
-    the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was.
+    the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was. is_backup: the
+    "gateway" is a backup process, for which a stopping node does not wait.
     """
 
     version: int
@@ -73,6 +75,7 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     level: int = LEVEL_MIN
     level_max: int = LEVEL_MIN
     migrated_index: int | None = None
+    is_backup: bool = False
 
 
 class MemberReport(msgspec.Struct, array_like=True, frozen=True):
@@ -313,7 +316,56 @@ class ResourcesResponse(msgspec.Struct, array_like=True, frozen=True, tag=132):
     memory_bytes: int
 
 
-RESYNC_LEVEL = 8
+class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
+    """Requests snapshot data for a backup. Response: `BackupSnapshotResponse`s.
+
+    With `keeps_log`, the replica retains the log that follows the snapshot. Like `BackupLogRequest`, this is only for a
+    replica whose `level_max` is at least `BACKUP_LEVEL`. The cluster's level does not matter.
+    """
+
+    number: int
+    request: SnapshotRequest
+    keeps_log: bool
+
+
+class BackupSnapshotResponse(msgspec.Struct, array_like=True, frozen=True, tag=20):
+    """One chunk from the replica `node`."""
+
+    number: int
+    node: str
+    chunk: SnapshotChunk
+
+
+class BackupLogRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
+    """Requests about `size` bytes of the applied entries after index `after`. Response: `BackupLogResponse`.
+
+    The replica retains the log after `keep_after`, within limits (`cluster.replica.backup_source`).
+    """
+
+    number: int
+    after: int
+    size: int
+    keep_after: int | None
+
+
+class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
+    """The requested entries as (term, payload), or None if the replica `node` cannot supply them.
+
+    is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its cluster time.
+    """
+
+    number: int
+    node: str
+    entries: list[tuple[int, bytes]] | None
+    applied_index: int = 0
+    is_current: bool = False
+    clock_ms: int = 0
+
+
+BackupRequest = BackupSnapshotRequest | BackupLogRequest
+BackupResponse = BackupSnapshotResponse | BackupLogResponse
+
+RESYNC_LEVEL = BACKUP_LEVEL = 8
 
 ControlRequest = (
     DigestRequest
@@ -326,6 +378,7 @@ ControlRequest = (
     | PublishChecks
     | KeyUsageRequest
     | ResourcesRequest
+    | BackupRequest
 )
 ControlResponse = (
     DigestResponse
@@ -337,6 +390,7 @@ ControlResponse = (
     | ResyncResponse
     | KeyUsageResponse
     | ResourcesResponse
+    | BackupResponse
 )
 control_request_decoder: msgspec.msgpack.Decoder[ControlRequest] = msgspec.msgpack.Decoder(ControlRequest)
 control_response_decoder: msgspec.msgpack.Decoder[ControlResponse] = msgspec.msgpack.Decoder(ControlResponse)

@@ -52,7 +52,7 @@ from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.timeouts import Timeouts
 from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.base.protocols import Store
+from trimaran.storage.base.protocols import LogEntry, Store
 
 
 class SnapshotInstalledError(Exception):
@@ -87,6 +87,8 @@ class Engine:
         self.name, self._host, self._monotonic = name, host, monotonic
         self.is_low_on_space = False
         """Set by the host when disk space is too low to retain entries for disconnected members."""
+        self.backup_floors: list[int] = []
+        """Set by the host: the indexes from which backups need the log."""
         self._connected: set[str] = set()
         self._conflicting: set[str] = set()
         """Peers that are ignored until they reconnect, because they caused a `ConflictError`."""
@@ -213,7 +215,7 @@ class Engine:
         self._enrollment.flush()
         leader.advance_handover()
         core.advance()
-        floors = self._replication.floors() + self._snapshot_sender.floors
+        floors = self._replication.floors() + self._snapshot_sender.floors + self.backup_floors
         self._log.compact(floors, is_low_on_space=self.is_low_on_space)
         leader.promote_learner()
         now_s = self._monotonic()
@@ -293,6 +295,10 @@ class Engine:
         follower = self._replication.followers.get(name)
         return follower.snapshot_percent if follower is not None else None
 
+    def entry(self, index: int) -> LogEntry:
+        """Return an entry between `first_index` and `last_index`."""
+        return self._journal.entry(index)
+
     def last_clock_ms(self) -> int:
         """Return the cluster time of the last operation in the log. See `Journal.clock_ms`."""
         return self._journal.clock_ms()
@@ -331,6 +337,11 @@ class Engine:
     def last_index(self) -> int:
         """Index of the last entry in the log."""
         return self._journal.last_index
+
+    @property
+    def appended_bytes(self) -> int:
+        """Total payload appended to the log since the engine was built."""
+        return self._journal.appended_bytes
 
     @property
     def durable_index(self) -> int:

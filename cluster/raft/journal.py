@@ -56,6 +56,8 @@ class Journal:
         self.cached_index = self.last_index + 1
         """Index of the first cached entry. Retaining the log from here on costs little."""
         self.last_term = 0
+        self.appended_bytes = 0
+        """Total payload appended since the journal was loaded."""
         self.durable_index = 0
         """Index of the last entry that would survive a crash."""
         self.applied_index, self.applied_term = store.applied
@@ -99,6 +101,7 @@ class Journal:
         self.last_index, self.last_term = index, term
         self._cache[index] = LogEntry(index, term, payload)
         self._cached_bytes += len(payload)
+        self.appended_bytes += len(payload)
         # Evict by `cached_index`: finding a dict's first key scans every slot deleted since the dict last grew.
         while self.cached_index < index and (
             self._cached_bytes > self._cache_bytes_max or len(self._cache) > CACHED_ENTRIES_MAX

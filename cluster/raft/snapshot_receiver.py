@@ -30,6 +30,7 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
+from typing import Protocol
 
 import structlog
 
@@ -43,7 +44,7 @@ from trimaran.cluster.raft.messages import (
 )
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
-from trimaran.storage.base.protocols import BodyBatch, SnapshotError, SnapshotInstaller, Store
+from trimaran.storage.base.protocols import BodyBatch, SnapshotError, SnapshotInstaller
 from trimaran.storage.database.formats import FORMAT_MAX
 
 RETRY_S = (5.0, 600.0)
@@ -61,6 +62,17 @@ BODIES_PERCENT = 90
 """Weight of the bodies in the progress estimate. They are usually much larger than the state."""
 
 _log = structlog.get_logger()
+
+
+class SnapshotTarget(Protocol):
+    """The part of a store that receives a snapshot. A backup implements it too."""
+
+    @property
+    def checkpoint_index(self) -> int:
+        """Index of the last entry applied in the state that the snapshot replaces."""
+
+    def start_install(self) -> SnapshotInstaller:
+        """Start or resume receiving a snapshot."""
 
 
 class Phase(Enum):
@@ -105,7 +117,9 @@ class _Pending:
 class SnapshotReceiver:
     """Fetches, verifies and installs a snapshot."""
 
-    def __init__(self, store: Store, tuning: Tuning, send: Callable[[str, Message], None], connected: Set[str]) -> None:
+    def __init__(
+        self, store: SnapshotTarget, tuning: Tuning, send: Callable[[str, Message], None], connected: Set[str]
+    ) -> None:
         """`connected` is a live view of the peers that can be sent requests."""
         self._store, self._tuning, self._send, self._connected = store, tuning, send, connected
         self.phase = Phase.IDLE

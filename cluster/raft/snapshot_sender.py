@@ -96,6 +96,12 @@ class SnapshotSender:
         if node in self._transfers:
             self._transfers[node].drop_copy()
 
+    def forget(self, node: str) -> None:
+        """End the transfer to `node`, and release its reads and its copy of the state."""
+        if (transfer := self._transfers.pop(node, None)) is not None:
+            transfer.drop_reads()
+            transfer.drop_copy()
+
     def step(self, term: int, refusal: str, now_s: float) -> None:
         """Send the chunks that are ready and due. A non-empty `refusal` is sent in response to every request instead.
 
@@ -110,9 +116,7 @@ class SnapshotSender:
                 if now_s < expires_s:
                     self.next_s = min(self.next_s, expires_s)
                     continue
-                transfer.drop_reads()
-                transfer.drop_copy()
-                del self._transfers[node]
+                self.forget(node)
                 continue
             transfer.last_active_s = now_s
             try:

@@ -103,3 +103,9 @@ class Tuning:
 
     snapshot_linger_s: float = 10.0
     """How long a source keeps its copy of the state for an idle follower, which may return for the rest."""
+
+    backup_tick_bytes: int = 512 * 1024
+    """Bytes sent to one backup per tick. It is less than a follower gets, because no client is waiting for a backup."""
+
+    backup_log_bytes: int = 1024 * MIB
+    """Maximum growth of the log that is retained for a backup. A backup that falls further behind needs a snapshot."""

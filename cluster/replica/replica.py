@@ -37,6 +37,7 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, ResetApproved, ResetRequest
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.replica.backup_source import BackupSource
 from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.readiness import not_ready_reason
@@ -112,6 +113,7 @@ class Replica:
         self._upgrades = Upgrades(store, self.engine, self._connected, self._levels)
         self._migration = self._upgrades.migration
         self._health = Health(name, self.engine, post=post, connected=self._connected, cause=damage)
+        self.backups = BackupSource(store, self.engine, self.clock, tuning, monotonic)
         self.scrub = Scrub(
             name,
             store,
@@ -254,6 +256,7 @@ class Replica:
 
     def forget_gateway(self, gateway: object) -> None:
         """Drop the waiting requests of a gateway that has disconnected."""
+        self.backups.forget(gateway)
         if self._leadership is not None:
             self._leadership.changes.forget_gateway(gateway)
             self._leadership.receives.dispatcher.forget_gateway(gateway)
@@ -269,6 +272,7 @@ class Replica:
         if now_s - self._polled_s >= POLL_S:
             self._poll_clock_and_disk(now_s)
         self._read_inbox()
+        engine.backup_floors = self.backups.floors()
         engine.tick()
         if (damage := self._migration.damage) is not None:
             self._health.mark_damaged(damage)
@@ -288,6 +292,7 @@ class Replica:
         self._commit()
         self.scrub.after_commit(self.clock.now_ms(), now_s)
         self._health.after_tick(now_s, self.scrub.damage)
+        self.backups.step(is_damaged=self._health.cause is not None)
         engine.election_delay_s = max(self._health.election_delay_s, self._disk_space.election_delay_s)
 
     def short_tick(self) -> float:
@@ -554,7 +559,7 @@ class Replica:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
         if self._outbox.has_outcomes:
             return self._monotonic()
-        wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s)
+        wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s, self.backups.next_s)
         if self._leadership is None or self._health.must_step_down or self._upgrades.holds_requests:
             return wakeup_s
         return min(wakeup_s, self._leadership.next_wakeup())

@@ -14,6 +14,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from trimaran.storage.base.background import Pause, no_pause
 from trimaran.storage.base.disk import Resident, UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import add_checksum, check_value
@@ -47,6 +48,17 @@ SHRINK_BYTES = (128 * 1024 * 1024, 256 * 1024 * 1024)
 """A file is shrunk only if it has at least the first size and uses at most the second. Copying more would delay
 startup.
 """
+
+
+def trimming(path: Path, pause: Pause = no_pause) -> Pause:
+    """Wrap `pause` for a long read of the mapped file `path`, so that the pages already read do not stay resident."""
+    resident = Resident(path, RESIDENT_BYTES_MAX)
+
+    def trim_and_pause(size: int) -> None:
+        resident.trim()
+        pause(size)
+
+    return trim_and_pause
 
 
 def shrink(folder: Path) -> None:

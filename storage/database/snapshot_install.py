@@ -17,7 +17,7 @@ from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotErro
 from trimaran.storage.database import formats
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
-from trimaran.storage.database.lmdb_state import LmdbState
+from trimaran.storage.database.lmdb_state import LmdbState, trimming
 from trimaran.storage.database.lmdb_tables import (
     IDENTITY_META,
     INCOMING,
@@ -216,7 +216,7 @@ class DiskSnapshotInstaller:
                     raise ValueError(
                         f"the snapshot ends at (index, term) {checkpoint.index, checkpoint.term}, not {applied}"
                     )
-                step = in_steps(pause)
+                step = in_steps(trimming(path, pause))
                 for view, stored in txn.cursor(db=snapshot.state):
                     check_value(bytes(view), stored)
                     step(len(stored))

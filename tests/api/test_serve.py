@@ -24,7 +24,7 @@ from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.shard import ShardProcess
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node.config import Config, load
-from trimaran.node.serve import _check_certificates, _children, is_unsealed, tls_files
+from trimaran.node.serve import _children, check_certificates, is_unsealed, tls_files
 
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
@@ -38,7 +38,7 @@ def shard(config: Config) -> ShardConfig:
 def certified(data: Path, node: str, seal_key: Path) -> Tls:
     """Return the TLS files of a loopback cluster's node, as its startup creates them."""
     config = load({"node": node, "data": str(data / node), "peers": PEERS, "seal_key": str(seal_key)})
-    _check_certificates(config)
+    check_certificates(config)
     files = tls_files(config)
     assert files is not None
     assert Path(files.key).stat().st_mode & 0o777 == 0o600
@@ -82,5 +82,5 @@ def test_nodes_authenticate_each_other_with_the_seal_key(tmp_path: Path) -> None
 def test_startup_with_remote_peers_needs_a_secret(tmp_path: Path) -> None:
     config = load({"data": str(tmp_path), "peers": "n1=127.0.0.1:7800,n2=192.0.2.2:7800"})
     with pytest.raises(SealError, match="create one with `trimaran keys seal-key"):
-        _check_certificates(config, is_unsealed(config))
+        check_certificates(config, is_unsealed(config))
     assert not os.listdir(tmp_path)

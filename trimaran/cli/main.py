@@ -54,6 +54,7 @@ COMMANDS = {
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
         "dashboards": ("dashboards:dashboards", "Export Grafana dashboards and Prometheus alerts."),
         "scrub": ("scrub:scrub", "Verify all stored data."),
+        "backup": ("backup.command:backup", "Back up a running cluster; list, verify and restore backups."),
         "recover": ("recover:recover", "Recover from the permanent loss of a majority of the nodes."),
         "bench": ("bench.load:bench", "Benchmark a cluster, and check that nothing is lost."),
     },

@@ -105,7 +105,7 @@ def serve(config: Config) -> int:
         if not config.peers and config.seal_key is None:
             make(seal_key(config))  # only a single node creates its own, since a cluster's nodes must share one
         unsealed = is_unsealed(config)
-        derived_from = _check_certificates(config, unsealed)
+        derived_from = check_certificates(config, unsealed)
     except (IdentityError, SealError, TlsError, OSError) as error:
         sys.stderr.write(f"trimaran: {error}\n")
         return 1
@@ -126,7 +126,7 @@ async def _supervise(config: Config, identity: Identity, unsealed: bool, derived
     return await supervise(children, stop_s=stop_s, on_stopping=notifier.stopping)
 
 
-def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
+def check_certificates(config: Config, unsealed: bool = False) -> bytes:
     """Check that the node's certificates are usable, deriving the peer certificate if none is configured.
 
     Returns `GatewayConfig.derived_from`. Raises `TlsError`, `SealError` and `OSError`.

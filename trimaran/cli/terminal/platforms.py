@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from trimaran.cli.terminal.output import UsageError
 
-NEED_LINUX = ("serve", "local", "recover", "bench failover", "bench sqs")
+NEED_LINUX = ("serve", "local", "recover", "backup", "bench failover", "bench sqs")
 """Commands that start a node or open its data directory."""
 NOT_ON_WINDOWS = ("bench", "certs", "init")
 """Commands that need uvloop or POSIX file permissions."""

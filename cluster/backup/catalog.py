@@ -1,0 +1,274 @@
+"""The backups of one cluster in a destination: the names of its objects, and the manifests of its restore points.
+
+    CLUSTER/points/NUMBER                               a `Point`
+    CLUSTER/shard-0/snapshots/NUMBER-INDEX-RANDOM       a `Snapshot`, which lists the next two kinds
+    CLUSTER/shard-0/bodies/NUMBER-AFTER-UPTO-RANDOM     the data of one `BodyBatch`
+    CLUSTER/shard-0/state/NUMBER-OFFSET-RANDOM          part of a snapshot of the state
+    CLUSTER/shard-0/log/NUMBER-FIRST-LAST-RANDOM        log entries, as a MessagePack list of (term, payload)
+
+NUMBER is the point for which the object was uploaded. A *snapshot point* stands alone. A *log point* adds entries to
+the point before it, so its manifest stays small however long the chain is. Manifests are JSON.
+"""
+
+from __future__ import annotations
+
+import secrets
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Literal, TypeVar
+
+import msgspec
+
+from trimaran.cluster.backup.destination import Destination
+from trimaran.cluster.backup.errors import DamagedObjectError
+from trimaran.cluster.backup.objects import Codec
+from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask
+
+OBJECT_BYTES = 4 * 1024 * 1024
+"""Usual size of an object's content. An object with one large entry is larger."""
+
+TRANSFERS_MAX = 4
+"""Number of objects that are uploaded or fetched at the same time. It bounds the memory that they use."""
+
+Kind = Literal["snapshots", "bodies", "state", "log"]
+Progress = Callable[[str, int], None]
+"""Called often during long work, with a description of the step and the percentage done."""
+
+_T = TypeVar("_T")
+_R = TypeVar("_R")
+
+
+class ObjectRef(msgspec.Struct, frozen=True):
+    """An object's path in the destination, and its stored size."""
+
+    path: str
+    size: int
+
+
+class BodiesRef(msgspec.Struct, frozen=True):
+    """An object with the bodies of the entries after `after`, up to and including `upto`."""
+
+    after: int
+    upto: int
+    stored: ObjectRef
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """A shard's state after the entry (`index`, `term`), and the bodies that it needs, in index order.
+
+    `full_ms` is the time of the last snapshot that reused no body object.
+    """
+
+    index: int
+    term: int
+    digest: bytes
+    state_bytes: int
+    state: list[ObjectRef]
+    bodies: list[BodiesRef]
+    full_ms: int
+
+
+class ShardPoint(msgspec.Struct, frozen=True):
+    """One shard's part of a point: its snapshot, the log objects that this point adds, and its last entry."""
+
+    shard: int
+    snapshot: ObjectRef
+    log: list[ObjectRef]
+    index: int
+    term: int
+
+
+class Point(msgspec.Struct, frozen=True):
+    """The manifest of a restore point, which contains no operation later than the cluster time `at_ms`.
+
+    base: the number of the snapshot point that it builds on; its own for a snapshot point.
+    writer: identifies the process that wrote it. level, queues, messages: as of the snapshot.
+    """
+
+    number: int
+    base: int
+    at_ms: int
+    writer: str
+    release: str
+    level: int
+    queues: int
+    messages: int
+    added_bytes: int
+    shards: list[ShardPoint]
+
+
+def number_of(path: str) -> int | None:
+    """Return the point for which an object, or the file of an interrupted write, was uploaded. None for other files."""
+    text = path.rpartition("/")[2].removeprefix(".").partition("-")[0]
+    return int(text) if text.isascii() and text.isdigit() else None
+
+
+def in_parallel(work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
+    """Yield the result for each item, in order, while the next few are computed in threads."""
+
+    def start(item: _T) -> BackgroundTask[_R]:
+        return BackgroundTask("backup-fetch", lambda pause: work(item), UNTHROTTLED)
+
+    tasks = deque[BackgroundTask[_R]]()
+    for item in items:
+        tasks.append(start(item))
+        if len(tasks) >= TRANSFERS_MAX:
+            yield result_of(tasks.popleft())
+    while tasks:
+        yield result_of(tasks.popleft())
+
+
+def result_of(task: BackgroundTask[_R]) -> _R:
+    """Wait for a task, and return its result or raise its error."""
+    task.join()
+    _ = task.ready  # raises the task's error
+    return task.result
+
+
+class Catalog:
+    """Reads and writes one cluster's objects. Thread-safe. Methods raise `BackupError`."""
+
+    def __init__(self, destination: Destination, codec: Codec, cluster: str) -> None:
+        self.destination, self._codec, self.cluster = destination, codec, cluster
+
+    # --- objects ------------------------------------------------------------------------------------------------------
+
+    def folder(self, kind: Kind) -> str:
+        """Return the folder of one kind of object."""
+        return f"{self.cluster}/shard-0/{kind}"
+
+    def new_path(self, kind: Kind, number: int, *details: int) -> str:
+        """Return a path that has never been used, for an object of the point `number`."""
+        return f"{self.folder(kind)}/{number:010}-{'-'.join(map(str, details))}-{secrets.token_hex(8)}"
+
+    def write(self, path: str, content: bytes) -> ObjectRef:
+        """Store an object."""
+        stored = self._codec.encode(path, content)
+        self.destination.put(path, stored)
+        return ObjectRef(path, len(stored))
+
+    def read(self, ref: ObjectRef) -> bytes:
+        """Fetch and verify an object, and return its content."""
+        stored = self.destination.get(ref.path)
+        if (error := self.check_size(ref, None if stored is None else len(stored))) is not None:
+            raise error
+        assert stored is not None
+        return self._codec.decode(ref.path, stored, self._location(ref.path))
+
+    def check_size(self, ref: ObjectRef, size: int | None) -> DamagedObjectError | None:
+        """Return the error for an object that was found with `size` bytes or not at all, or None if that is right."""
+        if size is None:
+            return DamagedObjectError(self._location(ref.path), "is missing")
+        if size != ref.size:
+            finding = "is truncated" if size < ref.size else "was altered"
+            return DamagedObjectError(self._location(ref.path), f"{finding}: it has {size} bytes instead of {ref.size}")
+        return None
+
+    def _location(self, path: str) -> str:
+        return f"{self.destination.location}/{path}"
+
+    def snapshot(self, point: Point) -> Snapshot:
+        """Fetch the snapshot that a point builds on."""
+        return msgspec.json.decode(self.read(point.shards[0].snapshot), type=Snapshot)
+
+    # --- points -------------------------------------------------------------------------------------------------------
+
+    def point_path(self, number: int) -> str:
+        """Return the path of a manifest."""
+        return f"{self.cluster}/points/{number:010}"
+
+    def numbers(self) -> list[int]:
+        """Return the numbers of all points, in ascending order."""
+        paths = self.destination.sizes(f"{self.cluster}/points")
+        return sorted(number for path in paths if (number := number_of(path)) and path == self.point_path(number))
+
+    def point(self, number: int) -> Point:
+        """Fetch a manifest."""
+        path = self.point_path(number)
+        stored = self.destination.get(path)
+        if stored is None:
+            raise DamagedObjectError(self._location(path), "is missing")
+        return msgspec.json.decode(self._codec.decode(path, stored, self._location(path)), type=Point)
+
+    def create_point(self, point: Point) -> bool:
+        """Write a manifest unless its number is taken. Return whether it was free."""
+        path = self.point_path(point.number)
+        return self.destination.create(path, self._codec.encode(path, msgspec.json.encode(point)))
+
+    def intact_point(self, numbers: list[int], position: int) -> Point | None:
+        """Return the newest point up to `numbers[position]` whose manifest is intact, or None."""
+        for earlier in range(position, -1, -1):
+            try:
+                return self.point(numbers[earlier])
+            except DamagedObjectError:
+                continue
+        return None
+
+    def point_at(self, numbers: list[int], at_ms: int) -> Point | None:
+        """Return the last point that is not after `at_ms`, or None. Times never fall as numbers rise.
+
+        Points whose manifest is damaged are skipped, so that they do not prevent the restore of others.
+        """
+
+        def time_of(position: int) -> int:
+            point = self.intact_point(numbers, position)
+            return 0 if point is None else point.at_ms
+
+        return self.intact_point(numbers, bisect_right(range(len(numbers)), at_ms, key=time_of) - 1)
+
+    def log_of(self, point: Point) -> list[ObjectRef]:
+        """Return all log objects between a point's snapshot and the point, in order."""
+        earlier = in_parallel(self.point, range(point.base + 1, point.number))
+        return [ref for each in (*earlier, point) for ref in each.shards[0].log]
+
+
+def catalogs_in(destination: Destination, codec: Codec) -> dict[Catalog, list[int]]:
+    """Return the catalog and the point numbers of each cluster that has points in a destination."""
+    catalogs = [Catalog(destination, codec, name) for name in sorted(destination.folders()) if name.isalnum()]
+    return {catalog: numbers for catalog in catalogs if (numbers := catalog.numbers())}
+
+
+class Uploads:
+    """The objects that are being uploaded for the point `number`, each in its own thread."""
+
+    def __init__(self, catalog: Catalog, number: int) -> None:
+        self._catalog, self._number = catalog, number
+        self._running: list[BackgroundTask[ObjectRef]] = []
+        self._done: dict[str, ObjectRef] = {}
+        self._paths: list[str] = []
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether `add` would have to wait. Raises the error of a failed upload."""
+        for task in [task for task in self._running if task.ready]:
+            self._collect(task)
+        return len(self._running) >= TRANSFERS_MAX
+
+    def add(self, kind: Kind, content: bytes, *details: int) -> str:
+        """Start an upload, and return the object's path."""
+        while self.is_busy:
+            self._collect(self._running[0])
+        path = self._catalog.new_path(kind, self._number, *details)
+        self._paths.append(path)
+        self._running.append(
+            BackgroundTask("backup-upload", lambda pause: self._catalog.write(path, content), UNTHROTTLED)
+        )
+        return path
+
+    def _collect(self, task: BackgroundTask[ObjectRef]) -> None:
+        ref = result_of(task)
+        self._running.remove(task)
+        self._done[ref.path] = ref
+
+    def finish(self) -> dict[str, ObjectRef]:
+        """Wait for all uploads, and return the objects by path."""
+        while self._running:
+            self._collect(self._running[0])
+        return self._done
+
+    def discard(self) -> None:
+        """Delete all objects, because their point will not be written."""
+        for task in self._running:
+            task.join()
+        self._catalog.destination.delete(self._paths)

@@ -1,0 +1,110 @@
+"""Destinations: the places that hold a backup's objects. Paths are relative, with `/` between their parts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Protocol
+
+from trimaran.cluster.backup.errors import BackupError
+from trimaran.storage.base.disk import sync_directory
+from trimaran.storage.base.private_files import write_atomically
+from trimaran.storage.log.preallocation import is_disk_full
+
+
+class Destination(Protocol):
+    """A store of immutable objects. Methods may be called from several threads, and raise `BackupError`."""
+
+    @property
+    def location(self) -> str:
+        """The directory or URL, for messages."""
+
+    def put(self, path: str, content: bytes) -> None:
+        """Store an object atomically and durably."""
+
+    def create(self, path: str, content: bytes) -> bool:
+        """Like `put`, but only if the path is free. Return whether it was."""
+
+    def get(self, path: str) -> bytes | memoryview | None:
+        """Return an object's content, or None if it does not exist."""
+
+    def sizes(self, folder: str) -> dict[str, int]:
+        """Return the size of each object in a folder, by path."""
+
+    def folders(self) -> list[str]:
+        """Return the names of the top-level folders."""
+
+    def delete(self, paths: Sequence[str]) -> None:
+        """Delete objects durably, in any order. A missing object is not an error."""
+
+
+class Directory:
+    """Implements `Destination` in a directory, which is created with the first object."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self.location = str(root)
+
+    @contextmanager
+    def _explained(self, action: str, path: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            remedy = "check that it is mounted, and that this user may use it"
+            if is_disk_full(error):
+                remedy = "free up space there, or shorten --keep"
+            raise BackupError(f"cannot {action} {self._root / path}: {error.strerror}; {remedy}") from error
+
+    def put(self, path: str, content: bytes) -> None:
+        """Store an object atomically and durably."""
+        self._write(path, content, replace=True)
+
+    def create(self, path: str, content: bytes) -> bool:
+        """Like `put`, but only if the path is free. Return whether it was."""
+        return self._write(path, content, replace=False)
+
+    def _write(self, path: str, content: bytes, *, replace: bool) -> bool:
+        file = self._root / path
+        with self._explained("write", path):
+            new_folders = [folder for folder in file.parents if not folder.exists()]
+            is_written = write_atomically(file, content, replace=replace)
+            for folder in new_folders:
+                sync_directory(folder.parent)
+            return is_written
+
+    def get(self, path: str) -> bytes | None:
+        """Return an object's content, or None if it does not exist."""
+        with self._explained("read", path), suppress(FileNotFoundError):
+            return (self._root / path).read_bytes()
+        return None
+
+    def sizes(self, folder: str) -> dict[str, int]:
+        """Return the size of each object in a folder, by path. That includes the files of interrupted writes."""
+        found = {}
+        with self._explained("list", folder):
+            for name in self._names(folder):
+                with suppress(FileNotFoundError):  # a running backup has renamed or pruned it
+                    found[f"{folder}/{name}"] = (self._root / folder / name).stat().st_size
+        return found
+
+    def folders(self) -> list[str]:
+        """Return the names of the top-level folders."""
+        with self._explained("list", ""):
+            return [name for name in self._names("") if (self._root / name).is_dir()]
+
+    def _names(self, folder: str) -> list[str]:
+        try:
+            return os.listdir(self._root / folder)
+        except FileNotFoundError:
+            return []
+
+    def delete(self, paths: Sequence[str]) -> None:
+        """Delete objects durably. A missing object is not an error."""
+        for path in paths:
+            with self._explained("delete", path):
+                (self._root / path).unlink(missing_ok=True)
+        for folder in {path.rpartition("/")[0] for path in paths}:
+            with self._explained("delete from", folder), suppress(FileNotFoundError):
+                sync_directory(self._root / folder)

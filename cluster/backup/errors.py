@@ -1,0 +1,34 @@
+"""The errors of backup and restore. Their messages name the cause and a remedy, for the operator."""
+
+from __future__ import annotations
+
+
+class BackupError(Exception):
+    """A backup or a restore failed. A scheduled backup tries again."""
+
+
+class PermanentError(BackupError):
+    """Trying again cannot help, so a scheduled backup exits."""
+
+
+class DamagedObjectError(BackupError):
+    """An object is missing, or differs from the one that was written."""
+
+    def __init__(self, location: str, finding: str) -> None:
+        super().__init__(
+            f"{location} {finding}. Put back an intact copy, or choose another point with --at. If it has no copy, "
+            "delete it: the next backup then uploads everything that it needs again"
+        )
+        self.finding = f"{location} {finding}"
+
+
+class DestinationUnreachableError(BackupError):
+    """The destination does not respond, so cleaning up there is pointless."""
+
+
+class ClusterUnavailableError(BackupError):
+    """No replica can serve the backup now."""
+
+
+class StoppedError(Exception):
+    """The backup process was asked to stop."""

@@ -1,0 +1,43 @@
+"""Deletes the points that are no longer wanted, and then the objects that no point needs.
+
+An object's name has the number of the point for which it was uploaded, and an object that one snapshot has dropped is
+never used by a later one. Two snapshots therefore decide everything: the oldest that is kept, and the newest. Objects
+of a point that has not been written yet have a higher number, so an upload in progress is never touched.
+"""
+
+from __future__ import annotations
+
+from trimaran.cluster.backup.catalog import Catalog, Kind, Point, number_of
+
+_SNAPSHOT_KINDS: tuple[Kind, ...] = ("snapshots", "state", "bodies")
+
+
+def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
+    """Keep everything that a restore to `keep_from_ms` or later needs, or all points for None. Raises `BackupError`."""
+    numbers = catalog.numbers()
+    if not numbers:
+        return
+    stored = [path for kind in _SNAPSHOT_KINDS for path in catalog.destination.sizes(catalog.folder(kind))]
+    newest = catalog.point(numbers[-1])
+    # Failed attempts since the snapshot before the newest have left objects behind.
+    before = catalog.point(newest.base - 1).base if newest.base - 1 in numbers else newest.base - 1
+    unused = _uploaded_for(range(before + 1, newest.base + 1), stored)
+    needed = _needed(catalog, newest)
+    oldest = None if keep_from_ms is None else catalog.point_at(numbers, keep_from_ms)
+    if oldest is not None:
+        unused |= _uploaded_for(range(oldest.base), [*stored, *catalog.destination.sizes(catalog.folder("log"))])
+        needed |= _needed(catalog, oldest)
+        # Newest first, because a log point needs the points before it.
+        for number in reversed([number for number in numbers if number < oldest.base]):
+            catalog.destination.delete([catalog.point_path(number)])
+    catalog.destination.delete(sorted(unused - needed))
+
+
+def _uploaded_for(numbers: range, paths: list[str]) -> set[str]:
+    return {path for path in paths if (number := number_of(path)) is not None and number in numbers}
+
+
+def _needed(catalog: Catalog, point: Point) -> set[str]:
+    """Return the paths of the objects of a point's snapshot."""
+    snapshot = catalog.snapshot(point)
+    return {ref.path for ref in (point.shards[0].snapshot, *snapshot.state, *(each.stored for each in snapshot.bodies))}

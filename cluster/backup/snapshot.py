@@ -1,0 +1,251 @@
+"""Takes one snapshot: drives the receiver that followers use, with an installer that uploads instead of storing.
+
+Bodies are uploaded as they arrive. The state is spooled to a temporary file, because a source discards its copy if the
+receiver pauses for long. The last batches of bodies are spooled too. They contain recent entries whole, so the state
+decides which of those are uploaded. It also decides which body objects of the previous snapshot are still needed.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import IO, NamedTuple
+
+from isal.isal_zlib import crc32
+
+from trimaran.cluster.backup.catalog import OBJECT_BYTES, BodiesRef, Progress, Snapshot, Uploads
+from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
+from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.network.wire import BackupSnapshotRequest, BackupSnapshotResponse
+from trimaran.cluster.raft.messages import Message, SnapshotRequest
+from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
+from trimaran.cluster.raft.tuning import Tuning
+from trimaran.storage.base.protocols import BodyBatch, DamageError
+from trimaran.storage.database.snapshot_reader import SnapshotReader, StateSummary, read_snapshot
+from trimaran.storage.database.snapshots import CHECKSUM_BYTES
+from trimaran.storage.log.body_export import decode_partial_entries, encode_partial_entries
+
+NO_SOURCE_TIMEOUT_S = 30.0
+"""How long a snapshot waits while no replica can serve it."""
+
+POLL_S = 0.1
+
+_NO_ENTRIES = encode_partial_entries([])
+
+
+class Taken(NamedTuple):
+    """A snapshot whose objects are uploaded, the summary of its state, and the replica that sent the state."""
+
+    snapshot: Snapshot
+    summary: StateSummary
+    source: str
+
+
+class _Spooled(NamedTuple):
+    """A batch of bodies in the spool file."""
+
+    after: int
+    upto: int
+    offset: int
+    size: int
+
+
+@contextmanager
+def _spool_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise BackupError(
+            f"cannot spool the snapshot to {tempfile.gettempdir()}: {error.strerror}; free up space there, or set "
+            "TMPDIR to a directory with space for the cluster's state"
+        ) from error
+
+
+class _Installer:
+    """Implements `SnapshotTarget` and `SnapshotInstaller`. Raises `BackupError`, which the receiver passes on."""
+
+    def __init__(self, uploads: Uploads, after: int, state_file: IO[bytes], bodies_file: IO[bytes]) -> None:
+        """The bodies up to the entry `after` are in the destination already."""
+        self._uploads, self._state_file, self._bodies_file = uploads, state_file, bodies_file
+        self.checkpoint_index = self.bodies_upto = after
+        self.min_snapshot_index = 0
+        self.uploaded: list[tuple[int, int, str]] = []
+        """The (after, upto, path) of each body object."""
+        self._latest: BodyBatch | None = None
+        self._spooled: list[_Spooled] = []
+        self._has_state = False
+        self.state_bytes = 0
+        self.applied = (0, 0)
+        self.summary: StateSummary | None = None
+
+    def start_install(self) -> _Installer:
+        return self
+
+    @property
+    def is_busy(self) -> bool:
+        return self._uploads.is_busy and not self._has_state
+
+    def add(self, bodies: BodyBatch) -> None:
+        self.bodies_upto = bodies.upto
+        self.min_snapshot_index = max(self.min_snapshot_index, bodies.min_snapshot_index)
+        if bodies.data == _NO_ENTRIES:
+            return
+        if self._has_state:
+            self._spool(bodies)
+            return
+        if self._latest is not None:
+            self._upload(self._latest.after, self._latest.upto, self._latest.data)
+        self._latest = bodies
+
+    def _upload(self, after: int, upto: int, data: bytes) -> None:
+        self.uploaded.append((after, upto, self._uploads.add("bodies", data, after, upto)))
+
+    def _spool(self, bodies: BodyBatch) -> None:
+        offset = sum(self._spooled[-1][2:]) if self._spooled else 0
+        _write(self._bodies_file, offset, bodies.data)
+        self._spooled.append(_Spooled(bodies.after, bodies.upto, offset, len(bodies.data)))
+
+    def begin_state(self, size: int) -> None:
+        if self._latest is not None:
+            self._spool(self._latest)
+        self._latest, self._has_state, self.state_bytes = None, True, size
+        with _spool_errors():
+            self._state_file.truncate(0)
+
+    def write(self, offset: int, data: bytes) -> None:
+        _write(self._state_file, offset, data)
+
+    def state_parts(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the spooled state in parts, with their offsets."""
+        for offset in range(0, self.state_bytes, OBJECT_BYTES):
+            with _spool_errors():
+                part = os.pread(self._state_file.fileno(), OBJECT_BYTES, offset)
+            yield offset, part
+
+    def check(self, applied: tuple[int, int]) -> None:
+        checksum, end = 0, self.state_bytes - CHECKSUM_BYTES
+        for offset, part in self.state_parts():
+            checksum = crc32(memoryview(part)[: max(0, end - offset)], checksum)
+        if os.pread(self._state_file.fileno(), CHECKSUM_BYTES, end) != checksum.to_bytes(CHECKSUM_BYTES, "little"):
+            raise ValueError("the state does not match its checksum")
+        try:
+            with self.read_state() as state:
+                self.applied, self.summary = applied, state.summarize()
+        except DamageError as error:
+            raise ValueError(f"the state is damaged: {error}") from error
+
+    @contextmanager
+    def read_state(self) -> Iterator[SnapshotReader]:
+        """Open the spooled state. Its file has no name, so that a killed process leaves nothing behind."""
+        with read_snapshot(Path(f"/proc/self/fd/{self._state_file.fileno()}")) as state:
+            yield state
+
+    def upload_spooled(self, state: SnapshotReader) -> Iterator[None]:
+        """Upload the spooled entries that the state needs. Yields after each batch."""
+        for after, upto, offset, size in self._spooled:
+            with _spool_errors():
+                entries = decode_partial_entries(os.pread(self._bodies_file.fileno(), size, offset))
+            if live := [entry for entry in entries if state.has_live_entry(entry.index, entry.index)]:
+                self._upload(after, min(upto, self.applied[0]), encode_partial_entries(live))
+            yield
+
+    @property
+    def checked(self) -> bool:
+        return True
+
+    def finish(self) -> None:
+        """Do nothing: `take_snapshot` uploads the rest."""
+
+    def abandon(self) -> None:
+        self._has_state = False
+
+    def forget(self) -> None:
+        raise AssertionError("only a follower discards bodies")
+
+
+def _write(file: IO[bytes], offset: int, data: bytes) -> None:
+    with _spool_errors():
+        written = 0
+        while written < len(data):
+            written += os.pwrite(file.fileno(), memoryview(data)[written:], offset + written)
+
+
+def take_snapshot(
+    feed: Feed,
+    uploads: Uploads,
+    previous: Snapshot | None,
+    *,
+    min_index: int,
+    now_ms: int,
+    keeps_log: bool,
+    progress: Progress,
+) -> Taken:
+    """Upload a snapshot that includes the entry `min_index`, and reuses the bodies of `previous`.
+
+    With `keeps_log`, the source retains the log after it. Raises `BackupError` or `StoppedError`.
+    """
+    with ExitStack() as stack:
+        with _spool_errors():
+            files = [stack.enter_context(tempfile.TemporaryFile(buffering=0)) for _ in range(2)]
+        installer = _Installer(uploads, previous.index if previous is not None else 0, *files)
+        source = _receive(feed, installer, min_index, keeps_log, progress)
+        state_paths = []
+        for offset, part in installer.state_parts():
+            feed.receive(0)  # raises if the process must stop
+            state_paths.append(uploads.add("state", part, offset))
+            progress("uploading the state", 100 * offset // installer.state_bytes)
+        with installer.read_state() as state:
+            for _ in installer.upload_spooled(state):
+                feed.receive(0)
+            stored = uploads.finish()
+            bodies = [BodiesRef(after, upto, stored[path]) for after, upto, path in sorted(installer.uploaded)]
+            needed = []
+            for each in [*(previous.bodies if previous is not None else ()), *bodies]:
+                if state.has_live_entry(each.after + 1, each.upto):
+                    needed.append(each)
+                state.release_pages()
+    assert installer.summary is not None
+    snapshot = Snapshot(
+        *installer.applied,
+        installer.summary.digest,
+        installer.state_bytes,
+        [stored[path] for path in state_paths],
+        needed,
+        previous.full_ms if previous is not None else now_ms,
+    )
+    return Taken(snapshot, installer.summary, source)
+
+
+def _receive(feed: Feed, installer: _Installer, min_index: int, keeps_log: bool, progress: Progress) -> str:
+    """Run the transfer until the state is verified, and return the replica that sent it."""
+
+    def send(node: str, message: Message) -> None:
+        if isinstance(message, SnapshotRequest):
+            feed.send(node, BackupSnapshotRequest(message.number, message, keeps_log))
+
+    connected: set[str] = set()
+    receiver = SnapshotReceiver(installer, Tuning(), send, connected)
+    source, available_s = "", feed.monotonic()
+    while not receiver.is_verifying:
+        view, now_s = feed.view(), feed.monotonic()
+        for node in connected.difference(view.sources):
+            receiver.disconnected(node)
+        connected.clear()
+        connected.update(view.sources)
+        if view.sources:
+            available_s = now_s
+        elif now_s - available_s > NO_SOURCE_TIMEOUT_S:
+            raise ClusterUnavailableError(f"no node can send a snapshot; {view.cause}")
+        receiver.start(view.sources, min_index)
+        receiver.step(0, min_index - 1, now_s)
+        if receiver.error is not None:
+            raise ClusterUnavailableError(f"no node could send a snapshot: {receiver.error}; run trimaran doctor")
+        response = feed.receive(min(POLL_S, receiver.next_s - now_s))
+        if isinstance(response, BackupSnapshotResponse):
+            source = response.node
+            receiver.on_chunk(source, response.chunk, feed.monotonic())
+        progress("reading the cluster", receiver.percent)
+    return source

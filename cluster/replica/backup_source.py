@@ -1,0 +1,141 @@
+"""Serves backup processes (`cluster.backup`): a snapshot, as for a lagging follower, and the applied log after it.
+
+A backup must never stop the cluster. Its reads are therefore paced, and the log is retained for it only up to
+`Tuning.backup_log_bytes`, and not at all while disk space is low. A backup that loses its place takes a new snapshot.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from itertools import count
+
+from trimaran.cluster.network.wire import (
+    BackupLogRequest,
+    BackupLogResponse,
+    BackupRequest,
+    BackupResponse,
+    BackupSnapshotResponse,
+)
+from trimaran.cluster.raft.clock import ClusterClock
+from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.messages import Message, SnapshotChunk
+from trimaran.cluster.raft.snapshot_sender import SnapshotSender
+from trimaran.cluster.raft.tuning import Tuning
+from trimaran.storage.base.protocols import Store
+
+ENTRY_OVERHEAD_BYTES = 1024
+"""Added to the size of each entry, because a small entry occupies more of the log and of a tick than its payload."""
+
+_SAMPLES = 16
+"""Number of steps in which the retained part of the log is measured."""
+
+
+def refusal_of(node: str, request: BackupRequest) -> BackupResponse:
+    """Return the response of a replica whose store is damaged."""
+    if isinstance(request, BackupLogRequest):
+        return BackupLogResponse(request.number, node, None)
+    number = request.number
+    return BackupSnapshotResponse(number, node, SnapshotChunk(0, number, refusal=_damaged(node)))
+
+
+def _damaged(node: str) -> str:
+    return f"the store of {node} is damaged"
+
+
+@dataclass(slots=True)
+class _Reader:
+    """One backup process. `name` identifies it to the snapshot sender."""
+
+    name: str
+    respond: Callable[[BackupResponse], None]
+    keep_after: int | None = None
+    log_request: BackupLogRequest | None = None
+
+
+class BackupSource:
+    """One replica's side of all backups that read from it."""
+
+    def __init__(
+        self, store: Store, engine: Engine, clock: ClusterClock, tuning: Tuning, monotonic: Callable[[], float]
+    ) -> None:
+        self._engine, self._clock, self._tuning, self._monotonic = engine, clock, tuning, monotonic
+        self._sender = SnapshotSender(store, replace(tuning, snapshot_tick_bytes=tuning.backup_tick_bytes), self._send)
+        self._readers: dict[object, _Reader] = {}
+        self._numbers = count()
+        self._sizes = deque[tuple[int, int]]()
+        """Samples of (first index not included, size of the log before it), oldest first, while there are readers."""
+
+    @property
+    def next_s(self) -> float:
+        """Monotonic time at which `step` must run."""
+        return self._sender.next_s
+
+    def on_request(self, connection: object, request: BackupRequest, respond: Callable[[BackupResponse], None]) -> None:
+        """Accept a request. It is answered after the next tick, through the `respond` of the connection's first one."""
+        if connection not in self._readers:
+            self._readers[connection] = _Reader(str(next(self._numbers)), respond)
+        reader = self._readers[connection]
+        if isinstance(request, BackupLogRequest):
+            reader.log_request, reader.keep_after = request, request.keep_after
+            return
+        if request.request.of_state:
+            reader.keep_after = request.request.after if request.keeps_log else None
+        self._sender.on_request(reader.name, request.request, self._monotonic())
+
+    def forget(self, connection: object) -> None:
+        """Release everything that was held for a connection."""
+        if (reader := self._readers.pop(connection, None)) is not None:
+            self._sender.forget(reader.name)
+
+    def floors(self) -> list[int]:
+        """Return the indexes from which the log is retained for backups."""
+        if not self._readers or self._engine.is_low_on_space:
+            self._sizes.clear()
+            return []
+        wanted = [reader.keep_after + 1 for reader in self._readers.values() if reader.keep_after is not None]
+        oldest = self._oldest_retained()
+        return [max(index, oldest) for index in wanted + self._sender.floors]
+
+    def _oldest_retained(self) -> int:
+        """Return the index from which the log has grown by no more than the limit."""
+        engine, sizes, limit = self._engine, self._sizes, self._tuning.backup_log_bytes
+        size = engine.appended_bytes + ENTRY_OVERHEAD_BYTES * engine.last_index
+        if not sizes:
+            sizes.append((0, size))
+        elif size - sizes[-1][1] >= limit // _SAMPLES:
+            sizes.append((engine.last_index + 1, size))
+        while size - sizes[0][1] > limit:
+            sizes.popleft()
+        return sizes[0][0]
+
+    def step(self, *, is_damaged: bool) -> None:
+        """Send the responses that are due. Raises `StorageFailure` if the store cannot be read."""
+        name = self._engine.name
+        self._sender.step(0, _damaged(name) if is_damaged else "", self._monotonic())
+        for reader in list(self._readers.values()):
+            if (request := reader.log_request) is not None:
+                reader.log_request = None
+                reader.respond(refusal_of(name, request) if is_damaged else self._read_log(request))
+
+    def _read_log(self, request: BackupLogRequest) -> BackupLogResponse:
+        engine = self._engine
+        entries: list[tuple[int, bytes]] | None = None
+        if request.after + 1 >= engine.first_index:
+            entries, left = [], min(request.size, self._tuning.backup_tick_bytes)
+            for index in range(request.after + 1, engine.applied_index + 1):
+                if left <= 0:
+                    break
+                entry = engine.entry(index)
+                entries.append((entry.term, entry.payload))
+                left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
+        is_current = engine.is_leader and engine.has_applied_own_term
+        return BackupLogResponse(
+            request.number, engine.name, entries, engine.applied_index, is_current, self._clock.stamp_ms()
+        )
+
+    def _send(self, name: str, chunk: Message) -> None:
+        assert isinstance(chunk, SnapshotChunk)
+        reader = next(reader for reader in self._readers.values() if reader.name == name)
+        reader.respond(BackupSnapshotResponse(chunk.number, self._engine.name, chunk))

@@ -1,0 +1,84 @@
+"""Reads a snapshot file (`storage.database.snapshots`) without installing it, for a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.digests import WHOLE, digest_span
+from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.database.checksums import check_value
+from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
+from trimaran.storage.database.lmdb_state import trimming
+from trimaran.storage.database.lmdb_tables import Error, Tables, open_tables
+from trimaran.storage.database.snapshots import READ_BYTES
+from trimaran.storage.levels import decode_level
+
+_QUEUES = keys.queue_key(0)[:1]
+
+
+class StateSummary(NamedTuple):
+    """The digest of a state (`storage.base.digests`), the cluster time of its last entry, and its contents."""
+
+    digest: bytes
+    clock_ms: int
+    level: int
+    queues: int
+    messages: int
+
+
+class SnapshotReader:
+    """An open snapshot. Use `read_snapshot`."""
+
+    def __init__(self, path: Path, tables: Tables) -> None:
+        self._tables, self._trim = tables, trimming(path)
+        self._live = CheckpointLiveRanges(tables)
+
+    def has_live_entry(self, first: int, last: int) -> bool:
+        """Whether the state needs bytes of any log entry from `first` to `last`, inclusive."""
+        found = self._live.first(first)
+        return found is not None and found <= last
+
+    def release_pages(self) -> None:
+        """Keep the pages that were read from adding up in this process's resident memory."""
+        self._trim(0)
+
+    def summarize(self) -> StateSummary:
+        """Read and verify every record."""
+        clock_ms = queues = messages = 0
+        level = decode_level(None)
+
+        def verified() -> Iterator[tuple[bytes, bytes]]:
+            nonlocal clock_ms, level, queues, messages
+            for view, stored in txn.cursor(db=self._tables.state):
+                key = bytes(view)
+                value = check_value(key, stored)
+                if key[:1] == _QUEUES:
+                    queue = records.decode_queue(value)
+                    queues += 1
+                    messages += queue.ready + queue.leased + queue.delayed + queue.dead
+                elif key == keys.SHARD_KEY:
+                    clock_ms = records.decode_shard(value).clock_ms
+                elif key == keys.LEVEL_KEY:
+                    level = decode_level(value)
+                yield key, value
+
+        with self._tables.env.begin(buffers=True) as txn:
+            digest = digest_span(verified(), WHOLE, (0, 0), self._trim).digest
+        return StateSummary(digest, clock_ms, level, queues, messages)
+
+
+@contextmanager
+def read_snapshot(path: Path) -> Iterator[SnapshotReader]:
+    """Open a snapshot whose checksum has been verified. It and the reader's methods raise `DamageError`."""
+    try:
+        tables = open_tables(path, 2 * max(path.stat().st_size, READ_BYTES), shared=False)
+        try:
+            yield SnapshotReader(path, tables)
+        finally:
+            tables.env.close()
+    except Error as error:
+        raise DamageError(f"the state cannot be read: {error}") from error

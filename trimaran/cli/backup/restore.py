@@ -1,0 +1,189 @@
+"""`trimaran backup restore` and `trimaran backup verify`, whose deep check is a restore."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+import signal
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from cyclopts import Parameter
+
+from trimaran.api.access.sealing import SealError
+from trimaran.api.http.times import timestamp
+from trimaran.cli.backup.options import (
+    At,
+    ClusterId,
+    ConfigFile,
+    Data,
+    KeyFile,
+    Location,
+    Plain,
+    ProgressLines,
+    choose_point,
+    find_catalogs,
+    load_config,
+    reported,
+)
+from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_stderr
+from trimaran.cluster.backup import restore as restoring
+from trimaran.cluster.backup.catalog import Catalog
+from trimaran.cluster.backup.peers import started_peers
+from trimaran.cluster.backup.restore import Restoration
+from trimaran.cluster.network.tls import Tls, TlsError
+from trimaran.node.config import Config
+from trimaran.node.serve import check_certificates, is_unsealed, seal_key, tls_files
+
+_RESTORE_ID = re.compile(r"([0-9]{1,10})-([0-9]{1,15})-[0-9a-f]{16}")
+
+
+def restore(
+    destination: Location,
+    /,
+    *,
+    key: KeyFile = None,
+    plain: Plain = False,
+    config: ConfigFile = None,
+    data: Data = None,
+    at: At = None,
+    cluster: ClusterId = None,
+    restore_id: Annotated[
+        str | None, Parameter(help="The id that the first node's restore printed. Give it on every other node.")
+    ] = None,
+    without_keys: Annotated[bool, Parameter(help="Remove all access keys, so that no seal key is needed.")] = False,
+    json: Json = False,
+) -> int:
+    """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
+
+    The new cluster consists of the peers in the node's settings. Without peers it is a single node, such as a copy of
+    production on a laptop. Start the nodes, and then run `trimaran cluster resume`.
+
+    ```
+    trimaran backup restore s3://bucket/prod --key backup.key --config node.toml --at 2027-01-09T03:12:00Z
+    trimaran backup restore s3://bucket/prod --key backup.key --data ./fork --without-keys
+    ```
+    """
+    if config is None and data is None:
+        raise UsageError("give the node's --config, or --data for a single node")
+    settings = load_config(config, data)
+    peers = dict(settings.members)
+    with reported(), _interrupted_by_sigterm():
+        restoring.check_empty(settings.data)
+        catalogs = find_catalogs(destination, key, plain, cluster)
+        if restore_id is None:
+            restoration = Restoration(*choose_point(catalogs, at), peers, without_keys, _now_ms())
+        else:
+            restoration = _from_id(restore_id.strip(), catalogs, peers, without_keys)
+            _refuse_if_started(restoration, settings)
+        restoring.restore(restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines())
+    point, others = restoration.point, sorted(peers.keys() - {settings.node})
+    if json:
+        facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
+        print_json(facts | {"restore_id": restoration.restore_id})
+        return Exit.DONE
+    print_line(f"Restored point {point.number} of {timestamp(point.at_ms)} as the new cluster {restoration.cluster}.")
+    if others and restore_id is None:
+        print_line(f"On {', '.join(others)}, run the same command with: --restore-id {restoration.restore_id}")
+    print_line("Messages sent after that time are missing. Messages acked after it will be delivered again.")
+    if not without_keys:
+        print_line("Access keys are as they were then, and need the same seal key.")
+    print_line(f"Start the {'nodes' if others else 'node'}, and end the pause with: trimaran cluster resume")
+    return Exit.DONE
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@contextmanager
+def _interrupted_by_sigterm() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that a partial store is removed."""
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def _from_id(text: str, catalogs: dict[Catalog, list[int]], peers: dict[str, str], without_keys: bool) -> Restoration:
+    """Return the restoration of the first node. Its id decides the point, so --at has no effect."""
+    parts = _RESTORE_ID.fullmatch(text)
+    if parts is None:
+        raise UsageError("--restore-id is not an id: copy it from the output of the first node's restore")
+    number, began_ms = int(parts[1]), int(parts[2])
+    candidates = [catalog for catalog, numbers in catalogs.items() if number in numbers]
+    if not candidates:
+        raise CommandError(f"the destination has no point {number}: use the destination of the first node's restore")
+    for catalog in candidates:
+        restoration = Restoration(catalog, catalog.point(number), peers, without_keys, began_ms)
+        if restoration.restore_id == text:
+            return restoration
+    raise UsageError(
+        "--restore-id does not match: all nodes must be restored from the same destination, with the same peers, and "
+        "all with or all without --without-keys"
+    )
+
+
+def _refuse_if_started(restoration: Restoration, config: Config) -> None:
+    """Refuse if the new cluster has held an election. This node may have voted in it, and would not remember that."""
+    others = {name: address for name, address in restoration.peers.items() if name != config.node}
+    if not others:
+        return
+    with tempfile.TemporaryDirectory(prefix="trimaran-restore-") as folder:
+        unsealed = is_unsealed(config)
+        elsewhere = msgspec.structs.replace(config, data=Path(folder), seal_key=seal_key(config))
+        try:
+            check_certificates(elsewhere, unsealed)
+            files = tls_files(elsewhere, unsealed)
+            tls = None if files is None else Tls(files, config.node)
+        except (SealError, TlsError, OSError) as error:
+            raise CommandError(f"this node's keys must be in place before its restore: {error}") from error
+        started = asyncio.run(started_peers(config.node, others, restoration.cluster, restoration.term, tls))
+    if started:
+        raise CommandError(
+            f"the restored cluster is already running on {', '.join(started)}: start this node with an empty data "
+            "directory instead, and it will copy the data from the others"
+        )
+
+
+def verify(
+    destination: Location,
+    /,
+    *,
+    key: KeyFile = None,
+    plain: Plain = False,
+    at: At = None,
+    cluster: ClusterId = None,
+    deep: Annotated[
+        bool, Parameter(help="Also restore the point into a temporary directory, which needs its space in TMPDIR.")
+    ] = False,
+) -> int:
+    """Check that every object of a restore point exists and has the right size. Exits with 1 if one does not.
+
+    ```
+    trimaran backup verify s3://bucket/prod --key backup.key
+    trimaran backup verify s3://bucket/prod --key backup.key --deep
+    ```
+    """
+    with reported(), _interrupted_by_sigterm():
+        catalog, point = choose_point(find_catalogs(destination, key, plain, cluster), at)
+        if damage := restoring.find_damage(catalog, point):
+            for error in damage[:-1]:
+                print_stderr(error.finding)
+            raise damage[-1]
+        if deep:
+            defaults = Config()
+            restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms())
+            with tempfile.TemporaryDirectory(prefix="trimaran-verify-") as folder:
+                bytes_max = max(defaults.store_bytes_max, shutil.disk_usage(folder).free)
+                restoring.restore(restoration, Path(folder), defaults.node, bytes_max, ProgressLines())
+    result = "restores, and has the right digest" if deep else "is complete"
+    print_line(f"point {point.number} of {timestamp(point.at_ms)} {result}")
+    return Exit.DONE
