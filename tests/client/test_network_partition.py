@@ -10,7 +10,7 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.processes.nodes import eventually
 from trimaran import AsyncClient
-from trimaran.client.nodes import RESPONSE_TIMEOUT_S
+from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
 
 Step = Callable[[float], None]
 

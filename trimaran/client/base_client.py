@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Coroutine, Iterable
-from typing import Any
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Protocol
 
 from trimaran.client.leases import LeasedMessage, Leases, SourceQueue
 from trimaran.client.nodes import Nodes
@@ -14,16 +14,34 @@ RELEASE_TIMEOUT_S = 5.0
 """Longest wait for messages to be released at shutdown. If no node responds, their leases expire anyway."""
 
 
+class RunningSubscription(Protocol):
+    """The part of `Subscription` that is needed to close a client."""
+
+    @property
+    def on_stop(self) -> Callable[[Exception | None], None]:
+        """Tells the subscription's owner that it has stopped."""
+
+    async def stop(self) -> None:
+        """Stop delivering."""
+
+
 class BaseClient:
     """Owns the connections to a cluster, and the leases of the messages received through them."""
 
     def __init__(self, nodes: Nodes) -> None:
         self.nodes = nodes
         self.leases = Leases(nodes)
+        self.subscriptions: set[RunningSubscription] = set()
         self._cleanups: set[asyncio.Task[None]] = set()
 
     async def release(self, messages: Iterable[LeasedMessage]) -> None:
         """Internal: release unprocessed messages, so that other consumers need not wait for the leases to expire."""
+        self.start_release(messages)
+        if self._cleanups:
+            await asyncio.wait(self._cleanups, timeout=RELEASE_TIMEOUT_S)
+
+    def start_release(self, messages: Iterable[LeasedMessage]) -> None:
+        """Internal: like `release`, but without waiting."""
         held: dict[SourceQueue, list[str]] = defaultdict(list)
         for message in messages:
             if message.is_held:
@@ -31,8 +49,6 @@ class BaseClient:
                 held[message.queue].append(message.receipt)
         for queue, receipts in held.items():
             self.run_cleanup(queue.release(receipts))
-        if self._cleanups:
-            await asyncio.wait(self._cleanups, timeout=RELEASE_TIMEOUT_S)
 
     def run_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
         """Internal: run a coroutine that releases messages in the background. `release` waits for it."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote
+from uuid import uuid4
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.batcher import Batcher
@@ -32,6 +34,13 @@ def ack_bytes(ack: Ack) -> int:
     return RECEIPT_BYTES if ack.note is None else 2 * RECEIPT_BYTES + 3 * len(ack.note)
 
 
+class AckCarrier(Protocol):
+    """A subscription that is about to receive by HTTP, which saves a request if it takes acks along."""
+
+    def carry(self, receipts: list[str]) -> asyncio.Future[Response | None]:
+        """Send the acks. The result is the response of an ack request, or None if they must be sent again."""
+
+
 class BaseQueue(Generic[T]):
     """A queue's name and body codec, and the requests that settle its messages."""
 
@@ -42,6 +51,7 @@ class BaseQueue(Generic[T]):
         """Batches acks. A result is True if the ack succeeded, False if the lease was lost, and None if an earlier
         attempt, whose response was lost, may have acked the message.
         """
+        self.ack_carriers: dict[AckCarrier, None] = {}
 
     async def release(self, receipts: Sequence[str]) -> None:
         """Internal: return unprocessed messages for immediate redelivery, without counting an attempt."""
@@ -81,8 +91,28 @@ class BaseQueue(Generic[T]):
         overrides = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
         return NotFound(rejection.status, rejection.problem | overrides)
 
+    async def _receive(self, params: dict[str, Any]) -> Response:
+        idempotency_key = str(uuid4())
+        try:
+            return await self.post("receive", params, idempotency_key=idempotency_key)
+        except asyncio.CancelledError:
+            self.client.run_cleanup(self._release_cancelled_receive(params, idempotency_key))
+            raise
+
+    async def _release_cancelled_receive(self, params: dict[str, Any], idempotency_key: str) -> None:
+        """Release the messages that a cancelled receive may have leased, by repeating it to obtain their receipts."""
+        with suppress(TrimaranError):
+            document, _ = await self.post("receive", params | {"wait_ms": 0}, idempotency_key=idempotency_key)
+            await self.release([item["receipt"] for item in document["messages"]])
+
     async def _post_acks(self, acks: Sequence[Ack]) -> list[bool | None]:
         notes = {ack.receipt: ack.note for ack in acks if ack.note is not None}
-        params = {"receipts": [ack.receipt for ack in acks]} | ({"notes": notes} if notes else {})
-        document, is_repeat = await self.post("ack", params, deduplicate=False)
+        receipts = [ack.receipt for ack in acks]
+        is_carried = bool(self.ack_carriers) and not notes
+        response = await self.ack_carriers.popitem()[0].carry(receipts) if is_carried else None
+        if response is None:
+            params = {"receipts": receipts} | ({"notes": notes} if notes else {})
+            response = await self.post("ack", params, deduplicate=False)
+            response = response._replace(is_repeat=True) if is_carried else response
+        document, is_repeat = response
         return [item["status"] == "acked" or (None if is_repeat else False) for item in document["results"]]

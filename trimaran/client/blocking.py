@@ -14,9 +14,10 @@ from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, Settings
-from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue
+from trimaran.client.queues import LEASE_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
+from trimaran.client.subscription import WAIT_S, receive_params
 from trimaran.client.topics import AsyncTopic, receiving_queues
 from trimaran.client.transport.direct import DirectConnection
 
@@ -38,9 +39,11 @@ class Client(Aliased):
         key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
+        stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
+            `TRIMARAN_STREAM`, then to true.
 
     Raises:
-        ValueError: A URL or the key is malformed, or the CA file does not exist.
+        ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.
     """
 
     def __init__(
@@ -50,8 +53,9 @@ class Client(Aliased):
         key: str | None = None,
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
+        stream: bool | None = None,
     ) -> None:
-        self._create_core = partial(AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout)
+        self._create_core = partial(AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout, stream=stream)
         LOOP.check_fork()
         self.core = self._create_core()
         CLIENTS.add(self)
@@ -174,11 +178,10 @@ class Queue(Aliased, Generic[T]):
         where: Mapping[str, Any] | None = None,
     ) -> Generator[Message[T], None, None]:
         """Iterate over messages as they arrive, indefinitely. Process each one in a `with message:` block."""
-        core = self.core
-        receiver = Receiver(core, partial(core.receive_batch, prefetch, lease=lease, consumer=consumer, where=where))
+        receiver = Receiver(self.core, prefetch, receive_params(lease, consumer, where))
         try:
             while True:
-                yield Message(LOOP.run(receiver.next()))
+                yield Message(receiver.take() or LOOP.run(receiver.next()))
         finally:
             if not LOOP.is_shut_down:
                 closing = LOOP.start(receiver.close())

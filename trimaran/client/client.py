@@ -13,6 +13,7 @@ from trimaran.client.options import Duration, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
 from trimaran.client.topics import AsyncTopic
+from trimaran.client.transport.streams import is_enabled
 
 T = TypeVar("T")
 RETRY_TIMEOUT_S = 60.0
@@ -36,9 +37,11 @@ class AsyncClient(BaseClient, Aliased):
         key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
+        stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
+            `TRIMARAN_STREAM`, then to true.
 
     Raises:
-        ValueError: A URL or the key is malformed, or the CA file does not exist.
+        ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.
     """
 
     def __init__(
@@ -48,8 +51,9 @@ class AsyncClient(BaseClient, Aliased):
         key: str | None = None,
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
+        stream: bool | None = None,
     ) -> None:
-        super().__init__(Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000))
+        super().__init__(Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000, uses_stream=is_enabled(stream)))
         self._queues: WeakValueDictionary[tuple[str, Any], AsyncQueue[Any]] = WeakValueDictionary()
 
     @overload
@@ -100,10 +104,15 @@ class AsyncClient(BaseClient, Aliased):
         """Finish pending sends and acks, release all unsettled messages, and close the connections."""
         for queue in list(self._queues.values()):
             await queue.flush()
+        stopped = list(self.subscriptions)
+        for subscription in stopped:
+            await subscription.stop()
         await self.release(self.leases.stop())
         for task in list(self._cleanups):
             task.cancel()
         await self.nodes.close()
+        for subscription in stopped:
+            subscription.on_stop(None)
 
     async def __aenter__(self) -> Self:
         return self

@@ -11,7 +11,8 @@ from typing import Protocol
 from weakref import WeakValueDictionary
 
 from trimaran.client.errors import APIError, NotFound, Unavailable
-from trimaran.client.nodes import RESPONSE_TIMEOUT_S, Nodes
+from trimaran.client.nodes import Nodes
+from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
 
 RENEWAL_DIVISOR = 3
 """A lease is extended after a third of its duration, which leaves time for several attempts."""

@@ -100,6 +100,7 @@ class AsyncMessage(BaseMessage[T]):
         self._lost_reason = ""
         self.pending_acks: set[asyncio.Future[bool | None]] | None = None
         """Internal: if set, the block's ack is sent in the background, and its future is added to this set."""
+        self._on_ack: Callable[[], None] | None = None
         self._worker: asyncio.Task[Any] | None = None
         queue.client.leases.track(self)
 
@@ -112,9 +113,8 @@ class AsyncMessage(BaseMessage[T]):
         Raises:
             LeaseLost: The lease expired, or the message was cancelled.
         """
-        self._untrack()
         try:
-            is_acked = await self.queue.acks.submit(Ack(self.receipt, note))
+            is_acked = await self._submit_ack(note)
         except APIError:  # The message is still unsettled.
             self.queue.client.leases.track(self)
             raise
@@ -282,6 +282,13 @@ class AsyncMessage(BaseMessage[T]):
                 f"cannot commit the transaction of {self!r}: its lease was lost, so nothing was sent"
             ) from rejection
 
+    def _submit_ack(self, note: str | None) -> asyncio.Future[bool | None]:
+        self._untrack()
+        ack = self.queue.acks.submit_nowait(Ack(self.receipt, note))
+        if self._on_ack is not None:
+            self._on_ack()
+        return ack
+
     def _ack_in_background(self, acks: set[asyncio.Future[bool | None]]) -> None:
         def on_done(ack: asyncio.Future[bool | None]) -> None:
             acks.discard(ack)
@@ -289,8 +296,7 @@ class AsyncMessage(BaseMessage[T]):
                 reason = ack.exception() or "its lease was lost before the ack"
                 log.warning("could not settle %r from %s; it may be redelivered: %s", self, self.queue.name, reason)
 
-        self._untrack()
-        ack = self.queue.acks.submit_nowait(Ack(self.receipt, self.result))
+        ack = self._submit_ack(self.result)
         acks.add(ack)
         ack.add_done_callback(on_done)
 

@@ -1,4 +1,4 @@
-"""The HTTP transport. It retries each request across the nodes with one idempotency key, so it takes effect once."""
+"""Requests by HTTP or on the stream. Each is retried across the nodes under one key, so it takes effect once."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import ssl
 import time
 import weakref
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -22,17 +23,30 @@ import msgspec
 from trimaran import __version__
 from trimaran.client.background import CONNECTIONS
 from trimaran.client.errors import Unencodable
-from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, MSGPACK, Request, RetryableError, describe, interpret
+from trimaran.client.transport.attempts import (
+    CONNECT_TIMEOUT_S,
+    MSGPACK,
+    RESPONSE_TIMEOUT_S,
+    Request,
+    RetryableError,
+    describe,
+    interpret,
+)
 from trimaran.client.transport.resolver import Resolver
+from trimaran.client.transport.stream import Stream, StreamBrokenError
+from trimaran.client.transport.streams import Streams, frame_for
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """The addresses of `trimaran local`."""
-RESPONSE_TIMEOUT_S = 15.0
-"""Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
 BACKOFF_S = 0.05
 """Backoff after every node has failed, multiplied by the number of attempts so far and capped at one second."""
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
+FRAME_BYTES_MAX = 256 * 1024
+"""Larger requests use HTTP, so that they do not delay the acks and lease extensions on the stream."""
+ENCODING_ERRORS = (TypeError, UnicodeEncodeError, OverflowError, RecursionError)
+_OPTIONS = {"Idempotency-Key": "idempotency_key", "traceparent": "traceparent", "tracestate": "tracestate"}
+"""The option of a frame for each HTTP header."""
 log = logging.getLogger("trimaran")
 
 
@@ -53,11 +67,13 @@ class Nodes:
         ca_file: str | None,
         retry_timeout_s: float,
         media_type: str = MSGPACK,
+        *,
+        uses_stream: bool = False,
     ) -> None:
         """Validate the settings. Missing ones are read from TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA.
 
         Every node is tried at least once, even if `retry_timeout_s` is 0. `media_type` is the encoding of both requests
-        and responses.
+        and responses. `uses_stream` needs MessagePack.
         """
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
         access_key = (access_key or os.environ.get("TRIMARAN_KEY", "")).strip()
@@ -83,14 +99,31 @@ class Nodes:
         self._retry_timeout_s = retry_timeout_s
         self._http: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._uses_stream = uses_stream
+        self._streams: Streams | None = None
         self._has_logged_outage = False
 
     async def close(self) -> None:
         """Close the connections."""
         http, self._http, self._tls = self._http, None, None
+        streams, self._streams = self._streams, None
         if http is not None:
             self._finalizer.detach()
-            await http.close()
+            await _close(http, streams)
+
+    async def stream(self) -> Stream | None:
+        """Return the stream for a subscription, opening it if necessary. None means that HTTP must be used."""
+        await self._session()
+        return None if self._streams is None else await self._streams.for_subscription(self.urls[0])
+
+    def accepts_carried_acks(self) -> bool:
+        """Whether the preferred node is known to accept acks in a receive."""
+        return self._streams is not None and self._streams.accepts_carried_acks(self.urls[0])
+
+    def stop_carrying_acks(self) -> None:
+        """Record that a node has rejected acks in a receive."""
+        if self._streams is not None:
+            self._streams.stop_carrying_acks()
 
     async def request(
         self,
@@ -153,7 +186,7 @@ class Nodes:
             )
         try:
             data = None if document is None else self._encode(document)
-        except (TypeError, UnicodeEncodeError, OverflowError, RecursionError) as error:
+        except ENCODING_ERRORS as error:
             raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
         return Request(method, path, data, headers, response_timeout_s)
 
@@ -175,7 +208,11 @@ class Nodes:
                 (url, failure), failed = failed, None
             else:
                 try:
-                    document = await self._attempt(url, request)
+                    try:
+                        document = await self._attempt(url, request)
+                    except StreamBrokenError:  # The node may be healthy, so this does not count as an attempt.
+                        is_repeat = True
+                        document = await self._attempt_by_http(url, request)
                 except RetryableError as error:
                     failure = error
                 else:
@@ -186,7 +223,7 @@ class Nodes:
             untrusted += failure.is_untrusted
             pause_s = failure.pause_s
             if not pause_s:
-                self.urls.sort(key=url.__eq__)  # Move the failed node to the end.
+                _demote(self.urls, url)
                 pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0)
             first_failure_s = (
                 first_failure_s or time.monotonic()
@@ -210,6 +247,21 @@ class Nodes:
 
     async def _attempt(self, url: str, request: Request) -> Any:
         """Send the request to one node. Raises `RetryableError` if a retry may succeed, and `APIError` otherwise."""
+        await self._session()
+        if (
+            self._streams is not None
+            and request.method == "POST"
+            and request.data
+            and (frame := frame_for(request.path))
+        ):
+            stream = self._streams.for_request(url)
+            size = len(request.data) + len(request.path) + sum(map(len, request.headers.values()))
+            if stream is not None and size < min(FRAME_BYTES_MAX, stream.message_bytes_max // 2):
+                options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}
+                return await stream.request(*frame, msgspec.Raw(request.data), options, timeout_s=request.timeout_s)
+        return await self._attempt_by_http(url, request)
+
+    async def _attempt_by_http(self, url: str, request: Request) -> Any:
         http = await self._session()
         timeout = aiohttp.ClientTimeout(total=request.timeout_s, connect=CONNECT_TIMEOUT_S)
         try:
@@ -244,16 +296,32 @@ class Nodes:
             tls = self.tls_context() if self._ca_file else True
             connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
             self._http = aiohttp.ClientSession(headers=self.headers, connector=connector)
+            self._streams = Streams(self._http, partial(_demote, self.urls)) if self._uses_stream else None
             CONNECTIONS[self] = loop
-            self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(self, _close_soon, loop, self._http)
+            self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(
+                self, _close_soon, loop, self._http, self._streams
+            )
             self._finalizer.atexit = False
         return self._http
 
 
-def _close_soon(loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession) -> None:
-    """Close the session of a garbage-collected client. Safe to call from any thread."""
+def _demote(urls: list[str], url: str) -> None:
+    """Move a failed node to the end."""
+    urls.sort(key=url.__eq__)
+
+
+async def _close(http: aiohttp.ClientSession, streams: Streams | None) -> None:
+    try:
+        if streams is not None:
+            await streams.close()
+    finally:
+        await http.close()
+
+
+def _close_soon(loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession, streams: Streams | None) -> None:
+    """Close the connections of a garbage-collected client. Safe to call from any thread."""
     with suppress(RuntimeError):  # The loop is closed.
-        loop.call_soon_threadsafe(lambda: loop.create_task(http.close()))
+        loop.call_soon_threadsafe(lambda: loop.create_task(_close(http, streams)))
 
 
 def _wait_s(path: str, document: Any) -> float:

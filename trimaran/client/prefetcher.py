@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import LeaseLost, TrimaranError
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration
-from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue
+from trimaran.client.queues import LEASE_S, AsyncQueue
+from trimaran.client.subscription import Subscription, receive_params
 
 DEFAULT_BUFFER_SIZE = 100
 """Maximum number of buffered messages for a consumer without a prefetch limit."""
@@ -22,8 +24,8 @@ log = logging.getLogger("trimaran")
 class Prefetcher:
     """Keeps a buffer of received messages filled, up to the prefetch limit. It runs on the client's event loop.
 
-    Queues with messages are polled round-robin, each for as many messages as fit. Empty queues are long-polled
-    concurrently.
+    A single queue has a subscription whose credit is the free capacity. Several queues share that capacity: those with
+    messages are polled round-robin, each for as many messages as fit, and the empty ones have a credit of one.
     """
 
     def __init__(self, notify: Callable[[Exception | None], None], lease: Duration = LEASE_S) -> None:
@@ -41,9 +43,10 @@ class Prefetcher:
         self._notify, self._lease = notify, lease
         self._queues: list[AsyncQueue[str]] = []
         self._leases: dict[AsyncQueue[str], Duration] = {}
-        self._long_polls: dict[AsyncQueue[str], asyncio.Task[None]] = {}
+        self._subscriptions: dict[AsyncQueue[str], Subscription[str]] = {}
         self._changed, self._polling = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
+        self._error: Exception | None = None
 
     @property
     def capacity(self) -> int:
@@ -67,6 +70,11 @@ class Prefetcher:
         `lease` replaces the prefetcher's lease duration for this queue.
         """
         self._leases[queue] = lease or self._lease
+        if queue not in self._subscriptions:
+            for other in self._subscriptions.values():
+                other.set_credit(min(other.credit, 1))
+            params, deliver = receive_params(self._leases[queue]), partial(self._on_messages, queue)
+            self._subscriptions[queue] = Subscription(queue, params, deliver, self._on_stop)
         self._queues.insert(0, queue)
         self._changed.set()
         if self._task is None:
@@ -76,17 +84,20 @@ class Prefetcher:
         """Stop fetching from a queue, and release its buffered messages."""
         async with self._polling:
             self._queues.remove(queue)
-            if wait := self._long_polls.pop(queue, None):
-                await _cancel(wait)  # Cancelling a receive releases any messages that it leased.
-            self._leases.pop(queue, None)
+            if queue not in self._queues:
+                del self._leases[queue]
+                await self._subscriptions.pop(queue).stop()
+                self._changed.set()
             unseen = [message for message in list(self.fetched.values()) if message.queue is queue]
             await self._release(queue, unseen)
 
     async def close(self) -> None:
         """Stop fetching, and release all buffered and unsettled messages."""
-        for task in (self._task, *self._long_polls.values()):
-            if task is not None:
-                await _cancel(task)
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait({self._task})
+        for subscription in list(self._subscriptions.values()):
+            await subscription.stop()
         for queue in self._queues[:1]:
             await self._release(queue, [*self.fetched.values(), *self.unsettled.values()])
 
@@ -129,10 +140,11 @@ class Prefetcher:
         try:
             while True:
                 self._changed.clear()
-                if not await self._poll():
-                    for queue in self._queues if self._wants_more else ():
-                        if queue not in self._long_polls:
-                            self._long_polls[queue] = asyncio.create_task(self._long_poll(queue))
+                error, self._error = self._error, None
+                if error is not None:
+                    raise error
+                if len(self._subscriptions) == 1 or not await self._poll():
+                    self._grant_credit()
                     await self._changed.wait()
         except Exception as error:
             self._notify(error)
@@ -143,29 +155,33 @@ class Prefetcher:
             for queue in list(self._queues):
                 if not self._wants_more:
                     return False
-                if queue not in self._long_polls and (
-                    messages := await queue.receive_batch(
-                        self.capacity, wait=0, lease=self._leases.get(queue, self._lease)
-                    )
+                if not self._subscriptions[queue].credit and (
+                    messages := await queue.receive_batch(self.capacity, wait=0, lease=self._leases[queue])
                 ):
                     self._queues.append(self._queues.pop(self._queues.index(queue)))
                     self._add_fetched(messages)
                     return True
             return False
 
-    async def _long_poll(self, queue: AsyncQueue[str]) -> None:
-        try:
-            messages = await queue.receive_batch(wait=WAIT_S, lease=self._leases.get(queue, self._lease))
-            if self.capacity > 0:
-                self._add_fetched(messages)
-            else:  # Other queues filled the buffer in the meantime.
-                await self._release(queue, messages)
-        except Exception as error:
-            self._notify(error)
-        finally:
-            if self._long_polls.get(queue) is asyncio.current_task():
-                del self._long_polls[queue]
-            self._changed.set()
+    def _grant_credit(self) -> None:
+        capacity = max(0, self.capacity)
+        for subscription in self._subscriptions.values():
+            if len(self._subscriptions) > 1:
+                subscription.set_credit(1 if self._wants_more else subscription.credit)
+            # Workers adjust their limit all the time, and lowering the credit interrupts the node's receive.
+            elif subscription.credit > capacity * 1.25 or capacity > len(self.fetched) + 2 * subscription.credit:
+                subscription.set_credit(capacity)
+
+    def _on_messages(self, queue: AsyncQueue[str], messages: list[AsyncMessage[str]]) -> None:
+        self._changed.set()
+        if self.capacity > 0:
+            self._add_fetched(messages)
+        else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
+            queue.client.start_release(messages)
+
+    def _on_stop(self, error: Exception | None) -> None:
+        self._error = self._error or error
+        self._changed.set()
 
     def _add_fetched(self, messages: Iterable[AsyncMessage[str]]) -> None:
         self.fetched |= {message.receipt: message for message in messages}
@@ -177,8 +193,3 @@ class Prefetcher:
             self.fetched.pop(message.receipt, None)
             self.unsettled.pop(message.receipt, None)
         await queue.client.release(messages)
-
-
-async def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
-    await asyncio.wait({task})

@@ -6,17 +6,14 @@ import asyncio
 import math
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote, urlencode
-from uuid import uuid4
 
 from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
-from trimaran.client.errors import Conflict, TrimaranError
+from trimaran.client.errors import Conflict
 from trimaran.client.leases import now_s
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import (
@@ -29,6 +26,7 @@ from trimaran.client.options import (
     milliseconds,
 )
 from trimaran.client.receiver import Receiver
+from trimaran.client.subscription import WAIT_S, receive_params
 from trimaran.client.transport.attempts import Request
 
 T = TypeVar("T")
@@ -36,7 +34,6 @@ LEASE_S = 30.0
 """Default lease. The client keeps extending it, so it only determines how soon a dead consumer's messages are
 redelivered.
 """
-WAIT_S = 20.0
 REDRIVE_POLL_S = 0.1
 
 
@@ -126,14 +123,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
         Returns:
             The messages, or an empty list if none arrived within `wait`.
         """
-        params: dict[str, Any] = {"max": max_messages, "wait_ms": milliseconds(wait), "lease_ms": milliseconds(lease)}
-        params |= ({"consumer": consumer} if consumer else {}) | ({"filter": where} if where is not None else {})
-        idempotency_key = str(uuid4())
-        try:
-            document, is_repeat = await self.post("receive", params, idempotency_key=idempotency_key)
-        except asyncio.CancelledError:
-            self.client.run_cleanup(self._release_cancelled_receive(params, idempotency_key))
-            raise
+        params = {"max": max_messages, "wait_ms": milliseconds(wait)} | receive_params(lease, consumer, where)
+        document, is_repeat = await self._receive(params)
         return [AsyncMessage(self, item, params["lease_ms"], is_repeat=is_repeat) for item in document["messages"]]
 
     async def receive(
@@ -151,17 +142,17 @@ class AsyncQueue(BaseQueue[T], Aliased):
                     print(message.body)
 
         Args:
-            prefetch: How many messages to fetch per request. Above 1, the next message is also processed while the
+            prefetch: How many messages to fetch at a time. Above 1, the next message is also processed while the
                 previous ack is in flight, which is much faster for short work. Unprocessed messages are released
                 when the iterator is closed.
             lease: How soon the messages are redelivered if this process dies.
             consumer: A name that identifies this consumer to the cluster.
             where: A filter on message attributes. Only matching messages are received.
         """
-        receiver = Receiver(self, partial(self.receive_batch, prefetch, lease=lease, consumer=consumer, where=where))
+        receiver = Receiver(self, prefetch, receive_params(lease, consumer, where))
         try:
             while True:
-                yield await receiver.next()
+                yield receiver.take() or await receiver.next()
         finally:
             await receiver.close()
 
@@ -320,12 +311,6 @@ class AsyncQueue(BaseQueue[T], Aliased):
         """Wait until all pending sends and acks have completed."""
         await self._sends.flush()
         await self.acks.flush()
-
-    async def _release_cancelled_receive(self, params: dict[str, Any], idempotency_key: str) -> None:
-        """Release the messages that a cancelled receive may have leased, by repeating it to obtain their receipts."""
-        with suppress(TrimaranError):
-            document, _ = await self.post("receive", params | {"wait_ms": 0}, idempotency_key=idempotency_key)
-            await self.release([item["receipt"] for item in document["messages"]])
 
     async def _get_message_field(self, message_id: int, resource: str, field: str) -> Any:
         return (await self.client.nodes.request("GET", f"{self.path}/messages/{message_id}/{resource}")).document[field]

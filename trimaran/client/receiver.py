@@ -1,47 +1,100 @@
-"""The state of one `receive` iterator: prefetched messages and pending acks."""
+"""The state of one `receive` iterator: its subscription, prefetched messages and pending acks."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import deque
-from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import Unavailable
 from trimaran.client.messages import AsyncMessage
+from trimaran.client.subscription import Subscription
 
 T = TypeVar("T")
+SHORT_WORK_S = 0.05
+SHORT_WORK_STREAK = 16
+"""After this many messages in a row that each took less than `SHORT_WORK_S`, an ack also asks for more messages."""
 log = logging.getLogger("trimaran")
 
 
 class Receiver(Generic[T]):
-    """Returns a queue's messages one at a time, and keeps polling through outages of any length."""
+    """Returns a queue's messages one at a time, and keeps receiving through outages of any length.
 
-    def __init__(self, queue: BaseQueue[T], fetch: Callable[[], Awaitable[list[AsyncMessage[T]]]]) -> None:
-        self._queue, self._fetch = queue, fetch
+    A consumer with long work gets messages only while it waits for one, so it takes none from idle consumers. With
+    short work, it asks for more together with an ack, which saves a round of replication.
+    """
+
+    def __init__(self, queue: BaseQueue[T], prefetch: int, params: dict[str, Any]) -> None:
+        if prefetch < 1:
+            raise ValueError(f"prefetch must be at least 1, not {prefetch}")
+        self._queue, self._prefetch = queue, prefetch
+        self._subscription = Subscription(queue, params, self._on_messages, self._on_stop)
         self._fetched: deque[AsyncMessage[T]] = deque()
         self._acks: set[asyncio.Future[bool | None]] = set()
+        self._changed = asyncio.Event()
+        self._error: Exception | None = None
+        self._streak, self._taken_s = 0, 0.0
+        self._is_closed = False
+
+    def take(self) -> AsyncMessage[T] | None:
+        """Return the next message if that needs no waiting, and otherwise call `next`. Any thread may call this."""
+        is_short = time.monotonic() - self._taken_s < SHORT_WORK_S
+        self._streak = self._streak + 1 if is_short else 0
+        return self._pop() if len(self._acks) < self._prefetch else None
 
     async def next(self) -> AsyncMessage[T]:
-        """Return the next message, skipping prefetched messages whose lease was lost."""
-        while True:
-            while self._fetched:
-                message = self._fetched.popleft()
-                if not message.is_lost:
-                    if self._fetched:  # The next message can be processed while this one's ack is in flight.
-                        message.pending_acks = self._acks
-                    return message
-            if self._acks:  # Limit pending acks to one batch. They may also unblock messages, as in a FIFO group.
-                await asyncio.wait(self._acks)
-            try:
-                self._fetched.extend(await self._fetch())
-            except Unavailable as error:
+        """Wait for the next message, after `take` has returned None."""
+        # Limit pending acks to one batch. They may also unblock messages, as in a FIFO group.
+        if len(self._acks) >= self._prefetch or (self._acks and self._streak < SHORT_WORK_STREAK):
+            await asyncio.wait(self._acks)
+        while (message := self._pop()) is None:
+            error, self._error = self._error, None
+            if isinstance(error, Unavailable):
                 log.warning("receiving from %s failed, retrying: %s", self._queue.name, error)
+            elif error is not None:
+                raise error
+            self._subscription.set_credit(self._prefetch)
+            self._changed.clear()
+            await self._changed.wait()
+        return message
 
     async def close(self) -> None:
         """Release the prefetched messages, and wait for pending acks."""
+        self._is_closed = True
+        await self._subscription.stop()
         await self._queue.client.release(self._fetched)
         if self._acks:
             await asyncio.wait(self._acks)
+
+    def _pop(self) -> AsyncMessage[T] | None:
+        """Return the next prefetched message that is still leased."""
+        while self._fetched:
+            message = self._fetched.popleft()
+            if message.is_held:
+                if self._fetched:  # The next message can be processed while this one's ack is in flight.
+                    message.pending_acks = self._acks
+                if self._streak >= SHORT_WORK_STREAK:
+                    message._on_ack = self._on_ack
+                self._taken_s = time.monotonic()
+                return message
+        return None
+
+    def _on_ack(self) -> None:
+        """Refill the buffer once it is half empty. A request costs as much as many messages."""
+        buffered = len(self._fetched)
+        is_short = time.monotonic() - self._taken_s < SHORT_WORK_S
+        if is_short and 2 * (buffered + self._subscription.credit) < self._prefetch and not self._is_closed:
+            self._subscription.set_credit(self._prefetch - buffered)
+
+    def _on_messages(self, messages: list[AsyncMessage[T]]) -> None:
+        self._fetched.extend(messages)
+        if self._streak < SHORT_WORK_STREAK:
+            self._subscription.set_credit(0)
+        self._changed.set()
+
+    def _on_stop(self, error: Exception | None) -> None:
+        self._error = error
+        self._changed.set()

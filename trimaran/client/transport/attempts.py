@@ -17,6 +17,8 @@ from trimaran.client.errors import APIError, Unavailable, api_error
 
 CONNECT_TIMEOUT_S = 2.0
 """A node that does not accept a connection within this time is treated as down."""
+RESPONSE_TIMEOUT_S = 15.0
+"""Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
 JSON, MSGPACK = "application/json", "application/msgpack"
 _HOSTNAME_MISMATCH = (62, 64)
 """OpenSSL's verification codes for a host name mismatch and an IP address mismatch."""

@@ -1,0 +1,177 @@
+"""A flow of messages from one queue, limited by credit: pushed on the stream, or else fetched by long polls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Generic, TypeVar
+
+from trimaran.client.base_queue import BaseQueue
+from trimaran.client.errors import APIError, Unavailable, Unencodable
+from trimaran.client.leases import RECEIPTS_MAX
+from trimaran.client.messages import AsyncMessage
+from trimaran.client.nodes import ENCODING_ERRORS, Response
+from trimaran.client.options import Duration, milliseconds
+from trimaran.client.transport.stream import Stream
+
+T = TypeVar("T")
+WAIT_S = 20.0
+"""The duration of a long poll."""
+
+
+def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return the fields that a receive and a subscription have in common."""
+    params: dict[str, Any] = {"lease_ms": milliseconds(lease)}
+    return params | ({"consumer": consumer} if consumer else {}) | ({"filter": where} if where is not None else {})
+
+
+class Subscription(Generic[T]):
+    """Delivers as many messages as its owner has asked for with `set_credit`, through node failures.
+
+    Args:
+        queue: The queue to receive from.
+        params: The result of `receive_params`.
+        deliver: Called with new messages. After credit was lowered, messages that were on their way still arrive.
+        on_stop: Called with the error that stopped the subscription, or with None after the client was closed. The
+            credit is then 0, and `set_credit` starts it again.
+    """
+
+    def __init__(
+        self,
+        queue: BaseQueue[T],
+        params: dict[str, Any],
+        deliver: Callable[[list[AsyncMessage[T]]], None],
+        on_stop: Callable[[Exception | None], None],
+    ) -> None:
+        self._queue, self._params, self._deliver, self.on_stop = queue, params, deliver, on_stop
+        self.credit = 0
+        """The number of messages that are still to be delivered."""
+        self._task: asyncio.Task[None] | None = None
+        self._has_credit = asyncio.Event()
+        self._pushing: tuple[Stream, int] | None = None
+        self._is_between_polls = False
+        self._carried: tuple[list[str], asyncio.Future[Response | None]] | None = None
+
+    def set_credit(self, credit: int) -> None:
+        """Set the number of messages to deliver from now on."""
+        change, self.credit = credit - self.credit, credit
+        if self._pushing is not None:
+            if change:
+                self._pushing[0].add_credit(self._pushing[1], change)
+        elif credit:
+            self._has_credit.set()
+            if self._task is None:
+                self._task = asyncio.create_task(self._run())
+                self._queue.client.subscriptions.add(self)
+            elif self._is_between_polls and self._queue.client.nodes.accepts_carried_acks():
+                self._queue.ack_carriers[self] = None
+
+    async def stop(self) -> None:
+        """Stop delivering. Messages that were on their way are released, and `BaseClient.release` waits for that."""
+        if (task := self._task) is not None:
+            task.cancel()
+            await asyncio.wait({task})
+            if self._task is task:  # It was cancelled before it started.
+                self._reset()
+
+    def carry(self, receipts: list[str]) -> asyncio.Future[Response | None]:
+        """Send acks with the receive that is about to start. The result is None if they must be sent again."""
+        self._carried = receipts, asyncio.get_running_loop().create_future()
+        self._has_credit.set()
+        return self._carried[1]
+
+    async def _run(self) -> None:
+        try:
+            while True:
+                await self._wait_for_credit()
+                if self._carried is None and (stream := await self._queue.client.nodes.stream()) is not None:
+                    await self._follow(stream)
+                # After a failure on the stream, a poll finds a working node, or raises the error with its remedy.
+                if self.credit or self._carried is not None:
+                    await self._poll()
+        except Exception as error:
+            self._reset()
+            self.on_stop(error)
+        except BaseException:
+            self._reset()
+            raise
+
+    def _reset(self) -> None:
+        self._task, self.credit = None, 0
+        self._queue.client.subscriptions.discard(self)
+        if self._carried is not None:
+            (_, acked), self._carried = self._carried, None
+            if not acked.done():
+                acked.set_result(None)
+
+    async def _wait_for_credit(self) -> None:
+        self._is_between_polls = True
+        try:
+            while not self.credit and self._carried is None:
+                self._has_credit.clear()
+                await self._has_credit.wait()
+        finally:
+            self._is_between_polls = False
+            self._queue.ack_carriers.pop(self, None)
+
+    async def _follow(self, stream: Stream) -> None:
+        """Receive on the stream until it fails or is retired."""
+        ended, late, errors = asyncio.Event(), list[str](), list[Exception]()
+
+        def on_messages(items: list[dict[str, Any]]) -> None:
+            if self._pushing is not pushing:
+                late.extend(item["receipt"] for item in items)
+                return
+            try:
+                self._add(items, is_repeat=False)
+            except Exception as error:  # An error of this subscription's owner must not end the shared stream.
+                errors.append(error)
+                ended.set()
+
+        async def unsubscribe() -> None:
+            await stream.unsubscribe(number)
+            await self._queue.release(late)
+
+        try:
+            number = stream.subscribe(self._queue.name, self._params | {"credit": self.credit}, on_messages, ended)
+        except ENCODING_ERRORS as error:
+            raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
+        pushing = self._pushing = stream, number
+        try:
+            await ended.wait()
+        finally:
+            self._pushing = None
+            self._queue.client.run_cleanup(unsubscribe())
+        if errors:
+            raise errors[0]
+
+    async def _poll(self) -> None:
+        params = self._params | {"max": min(max(self.credit, 1), RECEIPTS_MAX), "wait_ms": milliseconds(WAIT_S)}
+        if self._carried is None:
+            response = await self._queue._receive(params)
+        else:
+            receipts, acked = self._carried
+            try:  # The results of the acks arrive with the response, so it must not wait for messages.
+                response = await self._queue._receive(params | {"ack": receipts, "wait_ms": 0})
+            except APIError as rejection:
+                if rejection.status != 400:
+                    raise
+                self._queue.client.nodes.stop_carrying_acks()  # A load balancer or a retry reached an older node.
+                self._carried = None
+                if not acked.done():
+                    acked.set_result(None)
+                return
+            except Unavailable as error:
+                if not acked.done():
+                    acked.set_exception(error)
+                raise
+            self._carried = None
+            if not acked.done():
+                acked.set_result(Response({"results": response.document["ack_results"]}, response.is_repeat))
+        self._add(response.document["messages"], is_repeat=response.is_repeat)
+
+    def _add(self, items: list[dict[str, Any]], *, is_repeat: bool) -> None:
+        if items:
+            self.credit = max(0, self.credit - len(items))
+            lease_ms = self._params["lease_ms"]
+            self._deliver([AsyncMessage(self._queue, item, lease_ms, is_repeat=is_repeat) for item in items])

@@ -1,0 +1,261 @@
+"""One stream to one node: the WebSocket protocol of docs/reference/stream.md. `Nodes` does the retrying."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+import aiohttp
+import msgspec
+
+from trimaran.client.errors import APIError
+from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, RESPONSE_TIMEOUT_S, RetryableError, failure
+
+SUBPROTOCOL = "trimaran.v1.msgpack"
+REOPEN_AFTER_FAILURE_S = 1.0
+REOPEN_AFTER_REFUSAL_S = 60.0
+"""How long HTTP is used after a node or a proxy has refused the upgrade."""
+HEARTBEAT_S = 20.0
+"""A node that is silent this long is pinged, and has half as long to respond."""
+IDLE_S = 60.0
+"""A stream without subscriptions is closed after this time, or up to twice as long, without a request."""
+CLOSE_TIMEOUT_S = 1.0
+_ARRAY_HEADER_BYTES = 5
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(list[tuple[str, int, Any]]).decode
+log = logging.getLogger("trimaran")
+
+Deliver = Callable[[list[dict[str, Any]]], None]
+
+
+class StreamBrokenError(Exception):
+    """The stream ended before the response arrived, so the request may have taken effect."""
+
+
+class _RefusedError(Exception):
+    """The node or a proxy does not provide a stream."""
+
+
+class Stream:
+    """A WebSocket that carries concurrent requests and subscriptions. Creating it starts to open it.
+
+    A stream that should no longer be used is first *retired*: its subscriptions end, it takes no new requests, and it
+    closes once the requests in flight have their responses.
+    """
+
+    def __init__(self, url: str, http: aiohttp.ClientSession, on_node_failure: Callable[[], None]) -> None:
+        self.url, self._on_node_failure = url, on_node_failure
+        self.is_open = False
+        """Whether the stream takes new requests and subscriptions."""
+        self.has_opened = False
+        self.opening_done = asyncio.Event()
+        self.reopen_s = math.inf
+        """The loop time from which another stream to this URL may be opened."""
+        self.node_has_streams = False
+        """Whether the node is known to be of a release with streams, even if a proxy refuses them."""
+        self.message_bytes_max = self._frames_max = 0
+        self._loop, self._ids = asyncio.get_running_loop(), count(1)
+        self._requests: dict[int, asyncio.Future[Any]] = {}
+        self._subscriptions: dict[int, tuple[Deliver, asyncio.Event]] = {}
+        self._frames: list[bytes] = []
+        self._credits: list[bytes] = []
+        """Credit frames, which are written after the others, so that a delivery sees the effect of the acks."""
+        self._has_frames = asyncio.Event()
+        self._is_used, self._has_ended = True, False
+        self.task = asyncio.create_task(self._run(http))
+        self.task.add_done_callback(lambda _: self._end())  # It may be cancelled before it starts.
+
+    async def request(self, kind: str, *arguments: Any, timeout_s: float = RESPONSE_TIMEOUT_S) -> Any:
+        """Send a frame and return its response. Raises `APIError`, `RetryableError` and `StreamBrokenError`."""
+        if self._has_ended:
+            raise StreamBrokenError
+        number, self._is_used = next(self._ids), True
+        self._write(self._frames, (kind, number, *arguments))
+        response = self._requests[number] = self._loop.create_future()
+        timer = self._loop.call_later(timeout_s, self._time_out, response)
+        try:
+            return await response
+        finally:
+            timer.cancel()
+            del self._requests[number], response  # An exception would otherwise be in a cycle with its future.
+            self._close_if_finished()
+
+    def subscribe(self, queue: str, params: dict[str, Any], deliver: Deliver, ended: asyncio.Event) -> int:
+        """Start a subscription and return its id. `ended` is set when it fails. Always call `unsubscribe` later."""
+        number = next(self._ids)
+        self._write(self._frames, ("subscribe", number, queue, params))
+        self._subscriptions[number] = deliver, ended
+        return number
+
+    def add_credit(self, subscription: int, change: int) -> None:
+        """Change the number of messages that the node may still deliver."""
+        self._write(self._credits, ("credit", 0, subscription, change))
+
+    async def unsubscribe(self, subscription: int) -> None:
+        """End a subscription. Messages that are already on their way are delivered before this returns."""
+        try:
+            with suppress(StreamBrokenError, RetryableError, APIError):
+                await self.request("unsubscribe", subscription)
+        finally:
+            del self._subscriptions[subscription]
+            self._close_if_finished()
+
+    def retire(self, reopen_after_s: float = 0.0) -> None:
+        """Stop using the stream, and close it once nothing is in flight."""
+        self.is_open = False
+        if self.reopen_s == math.inf:
+            self.reopen_s = self._loop.time() + reopen_after_s
+        self.opening_done.set()
+        for _, ended in self._subscriptions.values():
+            ended.set()
+        self._close_if_finished()
+
+    def _leave_node(self) -> None:
+        """Retire the stream, and make the client prefer the other nodes."""
+        if self.reopen_s == math.inf:
+            self._on_node_failure()
+        self.retire(REOPEN_AFTER_FAILURE_S)
+
+    def _close_if_finished(self) -> None:
+        if not (self.is_open or self._requests or self._subscriptions or self._has_ended or self.task.cancelling()):
+            self.task.cancel()
+
+    def _time_out(self, response: asyncio.Future[Any]) -> None:
+        if not response.done():
+            response.set_exception(RetryableError("timed out", is_unknown=True))
+            self._leave_node()
+
+    def _write(self, frames: list[bytes], frame: tuple[Any, ...]) -> None:
+        frames.append(_encode(frame))
+        self._has_frames.set()
+
+    async def _run(self, http: aiohttp.ClientSession) -> None:
+        redirects = aiohttp.TraceConfig()
+        redirects.on_request_redirect.append(_refuse_redirect)
+        session = aiohttp.ClientSession(
+            connector=http.connector,
+            connector_owner=False,
+            headers=http.headers,
+            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
+            trace_configs=[redirects],
+        )
+        socket, helpers = None, []
+        try:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                socket = await self._connect(session)
+                await self._read_hello(socket)
+            helpers = [asyncio.create_task(self._send_frames(socket)), asyncio.create_task(self._retire_when_idle())]
+            while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
+                self._handle(_decode(message.data))
+            log.debug("the stream to %s ended with code %s", self.url, socket.close_code)
+            self._leave_node()
+        except _RefusedError as refusal:
+            log.debug("%s provides no stream, so HTTP is used: %s", self.url, refusal)
+            self.retire(REOPEN_AFTER_REFUSAL_S)
+        except (aiohttp.ClientError, OSError, RuntimeError, ValueError) as error:
+            log.debug("the stream to %s failed: %r", self.url, error)
+            self._leave_node()
+        finally:
+            self._end()
+            for task in helpers:
+                task.cancel()
+            try:
+                if socket is not None:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                            await socket.close()
+            finally:
+                session.detach()
+
+    async def _connect(self, session: aiohttp.ClientSession) -> aiohttp.ClientWebSocketResponse:
+        url = f"{self.url}/v1/stream"
+        try:
+            return await session.ws_connect(url, protocols=[SUBPROTOCOL], max_msg_size=0, heartbeat=HEARTBEAT_S)
+        except aiohttp.WSServerHandshakeError as error:
+            status = error.status
+        if status in (429, 502, 503, 504):
+            raise ConnectionError(f"HTTP {status}")
+        if status in (400, 403, 405, 501):  # A proxy may reject the upgrade, but pass on a plain request.
+            async with session.get(url) as response:
+                status = response.status
+        self.node_has_streams = status == 426
+        raise _RefusedError(f"HTTP {status}")
+
+    async def _read_hello(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        if socket.protocol != SUBPROTOCOL:
+            raise _RefusedError("the subprotocol was not accepted")
+        message = await socket.receive()
+        match _decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else None:
+            case [("hello", _, {"authenticated": True, "limits": limits}), *frames]:
+                self.message_bytes_max = limits["message_bytes_max"] - _ARRAY_HEADER_BYTES
+                self._frames_max = limits["frames_max"]
+                self.is_open = self.has_opened = self.node_has_streams = True
+                self.opening_done.set()
+                self._handle(frames)
+            case [("hello", _, _), *_]:
+                raise _RefusedError("an access key is needed")
+            case _:
+                raise ConnectionError("the node sent no hello")
+
+    def _handle(self, frames: list[tuple[str, int, Any]]) -> None:
+        for kind, number, payload in frames:
+            if (response := self._requests.get(number)) is not None:
+                if response.done():
+                    continue
+                if kind == "ok":
+                    response.set_result(payload)
+                elif kind == "error":
+                    after_ms = payload.get("retry_after_ms")
+                    response.set_exception(failure(payload["status"], payload, after_ms and after_ms / 1000))
+            elif (subscription := self._subscriptions.get(number)) is not None:
+                if kind == "messages":
+                    subscription[0](payload["messages"])
+                elif kind in ("error", "unsubscribed"):
+                    subscription[1].set()
+                    if payload["status"] == 503:
+                        self._leave_node()
+            elif kind == "draining":
+                self._leave_node()
+
+    async def _send_frames(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        """Write the frames of each pass of the event loop in as few WebSocket messages as the limits allow."""
+        with suppress(aiohttp.ClientError, OSError):  # The reader notices that the connection has ended.
+            while True:
+                await self._has_frames.wait()
+                self._has_frames.clear()
+                frames, self._frames, self._credits = self._frames + self._credits, [], []
+                start = size = 0
+                for index, frame in enumerate(frames):
+                    size += len(frame)
+                    if size > self.message_bytes_max or index - start == self._frames_max:
+                        await socket.send_bytes(_array(frames[start:index]))
+                        start, size = index, len(frame)
+                await socket.send_bytes(_array(frames[start:]))
+
+    async def _retire_when_idle(self) -> None:
+        while self._is_used or self._subscriptions:
+            self._is_used = False
+            await asyncio.sleep(IDLE_S)
+        self.retire()
+
+    def _end(self) -> None:
+        self._has_ended = True
+        self.retire()
+        for response in self._requests.values():
+            if not response.done():
+                response.set_exception(StreamBrokenError())
+
+
+def _array(items: list[bytes]) -> bytes:
+    """Join encoded items into a MessagePack array."""
+    return b"".join([b"\xdd", len(items).to_bytes(4), *items])
+
+
+async def _refuse_redirect(*_: object) -> None:
+    """Like every request of the client, the upgrade goes only to a configured URL."""
+    raise _RefusedError("the response is a redirect")
