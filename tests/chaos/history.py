@@ -26,6 +26,8 @@ ACKED, NACKED, STALE, UNKNOWN, DIED, HELD = "acked", "nacked", "stale", "unknown
 """How a delivery ended for its consumer. UNKNOWN: the ack or nack got no response. DIED: the consumer never settled it.
 HELD: the consumer still held it when the history was recorded. STALE: the consumer's request came too late.
 """
+Overtaken = list[tuple[int, str]]
+"""The IDs of messages that were passed over, each with the violation."""
 
 
 @dataclass(slots=True, eq=False)
@@ -97,7 +99,7 @@ class Delivery:
 
 @dataclass(slots=True, eq=False)
 class Receiving:
-    """A receive request.
+    """A receive request, or one delivery to a subscription, which counts as requested when the subscription was.
 
     If an attempt got no response, it may have leased messages that no consumer saw: a retry with the same idempotency
     key returns only those that are still leased.
@@ -114,6 +116,10 @@ class Receiving:
     """The kinds that the filter matches, or None without a filter."""
     is_indexing: bool = False
     """Whether the response reported that existing messages were still being indexed for the filter."""
+    is_unused_credit: bool = False
+    """Whether this stands for the credit that was left when a subscription ended. Each unit may have leased a message
+    that no consumer saw. If the node then released that message, others have overtaken it without a trace.
+    """
 
     def wants(self, kind: str) -> bool:
         """Return whether a message of this kind matches the receive's filter."""
@@ -249,8 +255,12 @@ def _check_queue(sendings: list[Sending], receivings: list[Receiving], found: Fi
     elif any(sending.delay_s for sending in sendings):
         _check_delays(sendings, messages, found)
     else:
-        _check_order_of_receives(kinds, receivings, found)
-        _check_empty_receives(sendings, kinds, messages, receivings, found)
+        overtaken = _check_order_of_receives(kinds, receivings, found)
+        overtaken += _check_empty_receives(sendings, kinds, messages, receivings)
+        if len({number for number, _ in overtaken}) > sum(
+            each.messages_max for each in receivings if each.is_unused_credit
+        ):
+            found.violations += [violation for _, violation in overtaken]
 
 
 def _report(found: Findings, name: str, what: str, subjects: Iterable[object]) -> None:
@@ -337,7 +347,12 @@ def _check_unseen(
     unexplained = 0
     requested_s = {body: sending.requested_s for sending in sendings for body in sending.bodies}
     unsure_s = {
-        kind: sorted(each.requested_s for each in receivings if each.is_unsure and each.wants(kind))
+        kind: sorted(
+            each.requested_s
+            for each in receivings
+            if each.is_unsure and each.wants(kind)
+            for _ in range(each.messages_max if each.is_unused_credit else 1)
+        )
         for kind in {"", *kinds.values()}
     }
     for deliveries in messages.values():
@@ -381,7 +396,7 @@ def _check_order_of_sends(sendings: list[Sending], found: Findings) -> None:
         if sending.message_ids != list(range(first, first + len(sending.bodies))):
             found.violations.append(f"order: a batch got the ids {sending.message_ids}")
     spans = [(each.requested_s, each.responded_s, each.message_ids[0], each.message_ids[-1]) for each in known]  # type: ignore[index]
-    _check_order(spans, "sent", found)
+    found.violations += [violation for _, violation in _check_order(spans, "sent")]
 
 
 def _check_filters(kinds: dict[str, str], receivings: list[Receiving], found: Findings) -> None:
@@ -398,12 +413,13 @@ def _check_filters(kinds: dict[str, str], receivings: list[Receiving], found: Fi
                 found.violations.append(f"filter: {_describe(delivery)} is {kind!r}, but wanted was only {wanted}")
 
 
-def _check_order_of_receives(kinds: dict[str, str], receivings: list[Receiving], found: Findings) -> None:
+def _check_order_of_receives(kinds: dict[str, str], receivings: list[Receiving], found: Findings) -> Overtaken:
     """Check that first deliveries are in ID order, within a response and across responses.
 
     Redeliveries may come at any position, because repeatedly redelivered messages yield to others. Once a response has
     returned a message, no later receive may get a first delivery with a lower ID that also matched that filter.
     """
+    overtaken: Overtaken = []
     for receiving in receivings:
         ids = [delivery.message_id for delivery in receiving.deliveries if delivery.attempt == 1]
         if ids != sorted(ids):
@@ -416,7 +432,8 @@ def _check_order_of_receives(kinds: dict[str, str], receivings: list[Receiving],
                 lowest = min((each.message_id for each in new if kinds.get(each.body, "") == kind), default=ID_END)
                 highest = max(each.message_id for each in new) if receiving.wants(kind) else -1
                 spans.append((receiving.requested_s, receiving.responded_s, lowest, highest))
-        _check_order(spans, "received", found)
+        overtaken += _check_order(spans, "received")
+    return overtaken
 
 
 def _check_empty_receives(
@@ -424,8 +441,7 @@ def _check_empty_receives(
     kinds: dict[str, str],
     messages: dict[int, list[Delivery]],
     receivings: list[Receiving],
-    found: Findings,
-) -> None:
+) -> Overtaken:
     """Check that a receive was empty only if no matching message was available.
 
     A message that was confirmed before the receive began, and first delivered after it ended, was available throughout.
@@ -436,6 +452,7 @@ def _check_empty_receives(
         first = min(deliveries, key=lambda delivery: delivery.attempt)
         if first.attempt == 1 and number in confirmed_s:
             waits[kinds.get(first.body, "")].append((confirmed_s[number], first.requested_s, number))
+    overtaken: Overtaken = []
     empty = [receiving for receiving in receivings if receiving.proves_empty]
     for kind, there in sorted(waits.items()):
         there.sort()
@@ -445,19 +462,22 @@ def _check_empty_receives(
             position = bisect_right(begins, receiving.requested_s)
             if position and receiving.wants(kind) and longest[position - 1][1] > receiving.responded_s:
                 since_s, until_s, number = longest[position - 1]
-                found.violations.append(
+                violation = (
                     f"passed over: nothing was there at {receiving.requested_s:.3f} to {receiving.responded_s:.3f}, "
                     f"but {number} was, from {since_s:.3f} to {until_s:.3f}"
                 )
+                overtaken.append((number, violation))
+    return overtaken
 
 
 def _longer(one: tuple[float, float, int], other: tuple[float, float, int]) -> tuple[float, float, int]:
     return one if one[1] >= other[1] else other
 
 
-def _check_order(spans: list[tuple[float, float, int, int]], what: str, found: Findings) -> None:
+def _check_order(spans: list[tuple[float, float, int, int]], what: str) -> Overtaken:
     """Check that a span (begin, end, lowest ID, highest ID) that began after another ended has only higher IDs."""
     ended = sorted(spans, key=lambda span: span[1])
+    overtaken: Overtaken = []
     position, highest, holder = 0, -1, None
     for span in sorted(spans):
         while position < len(ended) and ended[position][1] < span[0]:
@@ -466,10 +486,12 @@ def _check_order(spans: list[tuple[float, float, int, int]], what: str, found: F
             position += 1
         if span[2] < highest:
             assert holder is not None
-            found.violations.append(
+            violation = (
                 f"order: {what} {span[2]} at {span[0]:.3f} to {span[1]:.3f}, "
                 f"after {highest} was, at {holder[0]:.3f} to {holder[1]:.3f}"
             )
+            overtaken.append((span[2], violation))
+    return overtaken
 
 
 def _check_delays(sendings: list[Sending], messages: dict[int, list[Delivery]], found: Findings) -> None:

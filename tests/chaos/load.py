@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.chaos.history import DIED, STALE, UNKNOWN, Delivery, History, Receiving, Sending, check
+from tests.chaos.streams import Stream, Streams
 from tests.processes.nodes import POLL_S, Cluster, eventually
 
 RETRY_POLLS_MAX = 10
@@ -29,6 +30,10 @@ DRAIN_S = 90.0
 """The timeout for draining: the longest lease, plus a margin for slow machines."""
 DELAYS_MS = (0, 500, 3000)
 """The send delays used for delayed queues."""
+CREDIT_MAX = 8
+"""The largest credit of a subscription. It is small, because credit that is left after a failure excuses messages."""
+SUBSCRIPTION_IDLE_S = 3.0
+"""A consumer gives up subscriptions that deliver nothing for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +53,10 @@ class LoadProfile:
     """The share of unfiltered receives on those queues. Draining always filters, so that filter bugs are not masked."""
     delayed_queues: tuple[str, ...] = ()
     """The queues to which most batches are sent with a delay."""
+    stream_share: float = 0.0
+    """The share of attempts that use a stream. A retry may use the other transport."""
+    subscribed_queues: tuple[str, ...] = ()
+    """The queues on which that share of the receives are subscriptions."""
     batch_max: int = 5
     body_bytes_max: int = 0
     """Bodies are padded to a random size up to this limit."""
@@ -95,6 +104,7 @@ class Load:
         self.producers: list[asyncio.Task[None]] = []
         self.consumers: list[asyncio.Task[None]] = []
         self._stopped = asyncio.Event()
+        self._streams = Streams()
         self._began_s = time.monotonic()
 
     def start(self) -> None:
@@ -106,6 +116,7 @@ class Load:
         self.producing = self.consuming = False
         self._stopped.set()
         await asyncio.gather(*self.producers, *self.consumers)
+        await self._streams.close()
         for queue in self.profile.queues:
             self.history.count(queue, await self._counted(queue))
 
@@ -126,6 +137,7 @@ class Load:
         await eventually(empty, "the queues are empty", DRAIN_S)
         self.consuming = False
         await asyncio.gather(*self.consumers)
+        await self._streams.close()
         for queue in self.profile.queues:
             self.history.count(queue, await self._counted(queue))
 
@@ -152,10 +164,14 @@ class Load:
         key, tries = str(uuid.UUID(int=rng.getrandbits(128), version=4)), 0
         while request.response is None and time.monotonic() < request.requested_s + self.profile.retry_timeout_s:
             name = rng.choice(self.names)
-            status, response = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
+            stream = None if what == "receive" else await self._stream(rng, name)
+            if stream is None:
+                status, response = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
+            else:
+                status, response = await stream.call(what, path.split("/")[3], document, {"idempotency_key": key})
             request.responded_s = time.monotonic()
             outcome = response.get("outcome", "") if isinstance(response, dict) else "unknown"
-            self.history.answers[f"{what} {status} {outcome}".rstrip()] += 1
+            self.history.answers[f"{'stream-' if stream else ''}{what} {status} {outcome}".rstrip()] += 1
             if 200 <= status < 300:
                 request.response = response
             elif status in (0, 503, 507):
@@ -167,6 +183,12 @@ class Load:
                 self.history.surprises.append(f"{what}: {status} {response}")
                 break
         return request
+
+    async def _stream(self, rng: random.Random, name: str) -> Stream | None:
+        """Return a stream to the node for `stream_share` of the calls, if it can be opened."""
+        if not self.profile.stream_share or rng.random() >= self.profile.stream_share:
+            return None
+        return await self._streams.to(self.cluster.http, self.cluster.nodes[name].url)
 
     async def _produce(self, client: str) -> None:
         profile, rng, count = self.profile, random.Random(f"{self.seed}/{client}"), 0
@@ -210,7 +232,11 @@ class Load:
         profile, rng = self.profile, random.Random(f"{self.seed}/{client}")
         params = {"max": profile.receive_max, "wait_ms": profile.wait_ms, "lease_ms": profile.lease_ms}
         while self.consuming:
-            receiving = Receiving(rng.choice(profile.queues), profile.receive_max, time.monotonic())
+            queue = rng.choice(profile.queues)
+            if queue in profile.subscribed_queues and (stream := await self._stream(rng, rng.choice(self.names))):
+                await self._subscribe(rng, stream, queue)
+                continue
+            receiving = Receiving(queue, profile.receive_max, time.monotonic())
             self.history.receivings.append(receiving)
             filter_, receiving.wanted = self._filter(rng, receiving.queue)
             path = f"/v1/queues/{receiving.queue}/receive"
@@ -223,6 +249,53 @@ class Load:
             receiving.is_indexing = request.response.get("indexing", False)
             if receiving.deliveries:
                 await self._settle(rng, receiving.queue, receiving.deliveries)
+
+    async def _subscribe(self, rng: random.Random, stream: Stream, queue: str) -> None:
+        """Use up the credit of two subscriptions, recording each `messages` frame as a receive.
+
+        The consumer name is new, so the two share a pool with each other only, and no lease begins before `began_s`.
+        """
+        began_s, frames = time.monotonic(), asyncio.Queue[Any]()
+        filter_, wanted = self._filter(rng, queue)
+        params = {"lease_ms": self.profile.lease_ms, "consumer": f"{rng.getrandbits(64):x}"}
+        params |= {"filter": filter_} if filter_ else {}
+        unused = {}
+        for credit in (rng.randint(1, CREDIT_MAX), rng.randint(1, CREDIT_MAX)):
+            unused[await stream.send(frames, "subscribe", queue, params | {"credit": credit})] = credit
+        settling: list[asyncio.Task[None]] = []
+
+        def record(kind: str, number: int, payload: Any) -> bool:
+            """Record a frame, and return whether the subscriptions go on."""
+            status = 0 if kind == "broken" else payload.get("status", 200)
+            self.history.answers[f"stream-{'messages' if kind == 'messages' else 'subscribe'} {status}"] += 1
+            if status not in (0, 200, 503, 507):
+                self.history.surprises.append(f"subscribe: {payload}")
+            if kind == "messages":
+                receiving = Receiving(queue, len(payload["messages"]), began_s, time.monotonic(), wanted=wanted)
+                receiving.deliveries = [self._seen(receiving, message) for message in payload["messages"]]
+                self.history.receivings.append(receiving)
+                unused[number] -= len(receiving.deliveries)
+                if unused[number] < 0 or not receiving.deliveries:
+                    self.history.surprises.append("subscribe: a delivery is empty or exceeds the credit")
+                else:
+                    settling.append(asyncio.create_task(self._settle(rng, queue, receiving.deliveries)))
+            return status == 200
+
+        with suppress(TimeoutError):
+            while self.consuming and any(unused.values()):
+                if not record(*await asyncio.wait_for(frames.get(), SUBSCRIPTION_IDLE_S)):
+                    await self._pause(POLL_S)
+                    break
+        for number in unused:
+            await stream.call("unsubscribe", number)
+            stream.forget(number)
+        while not frames.empty():
+            record(*frames.get_nowait())
+        if (left := sum(unused.values())) > 0:
+            self.history.receivings.append(
+                Receiving(queue, left, began_s, is_unsure=True, wanted=wanted, is_unused_credit=True)
+            )
+        await asyncio.gather(*settling)
 
     def _filter(self, rng: random.Random, queue: str) -> tuple[dict[str, Any] | None, frozenset[str] | None]:
         """Choose a filter, and return it with the kinds that it matches. Both are None for an unfiltered receive."""

@@ -405,3 +405,27 @@ def test_queue_count_includes_delivered_messages_until_their_ack_is_requested() 
 
 def test_unexpected_response_is_reported() -> None:
     assert check(History(surprises=["send: 500 {}"] * 2), drained=True).violations == ["answer: 2 times send: 500 {}"]
+
+
+def unused_credit(credit: int) -> Receiving:
+    return Receiving("q", credit, 0.5, is_unsure=True, is_unused_credit=True)
+
+
+def test_unused_credit_excuses_one_overtaken_message_per_unit() -> None:
+    events = (
+        sent("a", "b", "c", ids=[1, 2, 3]),
+        received(given(3, "c", 1)),
+        received(given(1, "a", 2)),
+        received(given(2, "b", 3)),
+    )
+    assert not found(*events, unused_credit(2)).violations
+    assert [violation[:17] for violation in found(*events, unused_credit(1)).violations] == [
+        "order: received 1",
+        "order: received 2",
+    ]
+
+
+def test_unused_credit_explains_one_unseen_delivery_per_unit() -> None:
+    events = (sent("a", ids=[1]), received(given(1, "a", 30, attempt=3)))
+    assert not found(*events, unused_credit(2)).violations
+    assert found(*events, unused_credit(1)).unexplained == 1
