@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from tests.api.fake_client import Gateway
+from tests.client.proxies import Link, linked
 from tests.processes.nodes import eventually
 from trimaran import AsyncClient
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
@@ -15,39 +16,18 @@ from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
 Step = Callable[[float], None]
 
 
-class Link:
-    """A TCP proxy to a node. Once it is cut, requests still arrive but responses are dropped, which is the worst
-    case.
-    """
-
-    def __init__(self, port: int) -> None:
-        self._port, self.is_cut, self.has_lost = port, False, asyncio.Event()
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        answers, requests = await asyncio.open_connection("127.0.0.1", self._port)
-        await asyncio.gather(self._pump(reader, requests, False), self._pump(answers, writer, True))
-
-    async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, may_lose: bool) -> None:
-        while data := await reader.read(65536):
-            if may_lose and self.is_cut:
-                self.has_lost.set()
-            else:
-                writer.write(data)
-        writer.close()
-
-
 @pytest.fixture
-def link(node: Gateway) -> Link:
-    return Link(node.port)
+async def link(node: Gateway) -> AsyncIterator[Link]:
+    async with linked(node) as link:
+        yield link
 
 
-@pytest.fixture
-async def client(node: Gateway, link: Link) -> AsyncIterator[AsyncClient]:
+@pytest.fixture(params=[False, True], ids=["http", "stream"])
+async def client(node: Gateway, link: Link, request: pytest.FixtureRequest) -> AsyncIterator[AsyncClient]:
     """A client that tries the proxy first, and has the node's direct address as a fallback."""
-    async with await asyncio.start_server(link.serve, "127.0.0.1", 0) as server:
-        ports = (server.sockets[0].getsockname()[1], node.port)
-        async with AsyncClient(",".join(f"http://127.0.0.1:{port}" for port in ports)) as client:
-            yield client
+    async with AsyncClient(f"{link.url},http://127.0.0.1:{node.port}", stream=request.param) as client:
+        assert bool(await client.nodes.stream()) == request.param
+        yield client
 
 
 @pytest.fixture
