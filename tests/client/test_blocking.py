@@ -31,7 +31,17 @@ from trimaran.client.background import LOOP
 
 
 def test_blocking_and_async_classes_have_the_same_methods() -> None:
-    inner = {"core", "reset_after_fork", "post", "flush", "run_cleanup", "start_release", "logs_failure", "mark_lost", "settle"}
+    inner = {
+        "core",
+        "reset_after_fork",
+        "post",
+        "flush",
+        "run_cleanup",
+        "start_release",
+        "logs_failure",
+        "mark_lost",
+        "settle",
+    }
     inner |= {alias for aliases in ATTRIBUTES.values() for alias in aliases}
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))
     for blocking, other in (*pairs, (Schedule, AsyncSchedule)):

@@ -14,6 +14,7 @@ from trimaran.client import receiver
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.transport import stream
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
+from trimaran.testing import InMemoryCluster
 
 COUNT = 3 * receiver.SHORT_WORK_STREAK
 
@@ -175,6 +176,14 @@ async def test_subscription_raises_the_error_of_a_receive(queue):
         await consume(queue.client.queue("nowhere"), 1)
     with pytest.raises(ValueError, match="prefetch must be at least 1"):
         await consume(queue, 1, prefetch=0)
+
+
+@pytest.mark.parametrize("uses_stream", [True, False])
+async def test_subscription_reports_a_missing_queue_without_a_long_poll(uses_stream, monkeypatch):
+    monkeypatch.setattr("trimaran.client.subscription.WAIT_S", 3600)
+    async with InMemoryCluster() as cluster, AsyncClient(cluster.url, stream=uses_stream) as client:
+        with pytest.raises(NotFound, match="Create it"):
+            await consume(client.queue("nowhere"), 1)
 
 
 async def test_consumer_with_long_work_gets_messages_only_while_it_waits(queue, client, monkeypatch):

@@ -81,14 +81,17 @@ class Subscription(Generic[T]):
         return self._carried[1]
 
     async def _run(self) -> None:
+        wait_s = 0.0  # A long poll would report a missing queue only at its end.
         try:
             while True:
                 await self._wait_for_credit()
-                if self._carried is None and (stream := await self._queue.client.nodes.stream()) is not None:
+                stream = None if self._carried else await self._queue.client.nodes.stream()
+                if stream is not None:
                     await self._follow(stream)
-                # After a failure on the stream, a poll finds a working node, or raises the error with its remedy.
-                if self.credit or self._carried is not None:
-                    await self._poll()
+                    await self._poll(0)  # This finds a working node, or raises the stream's error with its remedy.
+                if stream is None or stream.is_open:  # An open stream has refused the subscription for now.
+                    await self._poll(wait_s)
+                wait_s = WAIT_S
         except Exception as error:
             self._reset()
             self.on_stop(error)
@@ -145,8 +148,10 @@ class Subscription(Generic[T]):
         if errors:
             raise errors[0]
 
-    async def _poll(self) -> None:
-        params = self._params | {"max": min(max(self.credit, 1), RECEIPTS_MAX), "wait_ms": milliseconds(WAIT_S)}
+    async def _poll(self, wait_s: float) -> None:
+        if not self.credit and self._carried is None:
+            return
+        params = self._params | {"max": min(max(self.credit, 1), RECEIPTS_MAX), "wait_ms": milliseconds(wait_s)}
         if self._carried is None:
             response = await self._queue._receive(params)
         else:
