@@ -211,8 +211,7 @@ def test_dramatiq_worker_that_stops_mid_backlog_repeats_and_holds_nothing(broker
     assert (info["leased"], info["ready"], len(set(runs))) == (0, 1000 - len(runs), len(runs))
 
 
-def test_dramatiq_worker_continues_after_its_queue_is_deleted(broker, monkeypatch):
-    monkeypatch.setattr("trimaran.client.prefetcher.WAIT_S", 0.1)  # A poll of a missing queue fails at its timeout.
+def test_dramatiq_worker_continues_after_its_queue_is_deleted(broker):
     greet = broker.get_actor("greet")
     with worker(broker):
         assert greet.send("Ann").get_result(block=True, timeout=TIMEOUT_MS) == "Ahoy, Ann!"

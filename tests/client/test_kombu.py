@@ -312,8 +312,7 @@ def test_kombu_expires_is_left_out_at_level_7(monkeypatch, caplog):
     assert "until the cluster's upgrade is finished" in caplog.text
 
 
-def test_kombu_consumer_continues_if_its_queue_expired_during_a_stall(scenario, cluster, monkeypatch):
-    monkeypatch.setattr("trimaran.client.prefetcher.WAIT_S", 0.1)  # A poll of a missing queue fails at its timeout.
+def test_kombu_consumer_continues_if_its_queue_expired_during_a_stall(scenario, cluster):
     with scenario.consumer(Queue("mailbox", Exchange("news", type="fanout"), expires=10)):
         cluster.queue("mailbox").delete()
         deadline_s = time.monotonic() + TIMEOUT_S

@@ -233,7 +233,7 @@ async def test_prefetcher_holds_no_more_than_its_limit(queue, link):
     await until(lambda: len(prefetcher.fetched) == 3, "the buffer is full")
     assert [state for state, _ in await states(queue)] == ["leased"] * 3 + ["ready"] * 2
     await prefetcher.close()
-    assert "receive" not in link.requests
+    assert link.requests.count("receive") == 1
 
 
 async def test_idle_stream_is_closed(queue, step):

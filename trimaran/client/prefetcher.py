@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from trimaran.client.base_queue import BaseQueue
@@ -138,6 +138,7 @@ class Prefetcher:
 
     async def _run(self) -> None:
         try:
+            await self._poll()  # Further queues are usually added meanwhile, before one gets all of the capacity.
             while True:
                 self._changed.clear()
                 error, self._error = self._error, None
@@ -150,7 +151,7 @@ class Prefetcher:
             self._notify(error)
 
     async def _poll(self) -> bool:
-        """Fetch from the first queue that has messages, and move that queue to the end of the rotation."""
+        """Fetch from the first queue in the rotation that has messages, and return whether there was one."""
         async with self._polling:
             for queue in list(self._queues):
                 if not self._wants_more:
@@ -158,8 +159,7 @@ class Prefetcher:
                 if not self._subscriptions[queue].credit and (
                     messages := await queue.receive_batch(self.capacity, wait=0, lease=self._leases[queue])
                 ):
-                    self._queues.append(self._queues.pop(self._queues.index(queue)))
-                    self._add_fetched(messages)
+                    self._on_messages(queue, messages)
                     return True
             return False
 
@@ -174,18 +174,16 @@ class Prefetcher:
 
     def _on_messages(self, queue: AsyncQueue[str], messages: list[AsyncMessage[str]]) -> None:
         self._changed.set()
-        if self.capacity > 0:
-            self._add_fetched(messages)
+        if self.capacity > 0 and queue in self._queues:
+            self._queues.append(self._queues.pop(self._queues.index(queue)))
+            self.fetched |= {message.receipt: message for message in messages}
+            self._notify(None)
         else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
             queue.client.start_release(messages)
 
     def _on_stop(self, error: Exception | None) -> None:
         self._error = self._error or error
         self._changed.set()
-
-    def _add_fetched(self, messages: Iterable[AsyncMessage[str]]) -> None:
-        self.fetched |= {message.receipt: message for message in messages}
-        self._notify(None)
 
     async def _release(self, queue: BaseQueue[str], messages: list[AsyncMessage[str]]) -> None:
         """Release these messages, and wait until those of cancelled receives are released too."""
