@@ -34,6 +34,7 @@ nav:
   - Use:
       - use/queues.md
       - use/http.md
+      - use/streams.md
       - use/ordering.md
       - use/dead-letters.md
       - use/message-lifetime.md

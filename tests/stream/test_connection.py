@@ -1,0 +1,269 @@
+"""The connection under a stream: the handshake, malformed input, flow control, memory and silence."""
+
+import asyncio
+import gc
+import time
+import weakref
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+import msgspec
+import pytest
+from aiohttp import ClientSession, TCPConnector, WSMsgType, WSServerHandshakeError
+
+from benchmarks.versus.stream import BINARY, HANDSHAKE, PING, masked
+from tests.api.fake_client import FakeClient, Gateway, gateway
+from tests.api.test_https import Place, place
+from tests.api.validated_requests import ask, send
+from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of, until
+from trimaran.api.app import HttpServer
+from trimaran.api.http.request import HttpSettings
+from trimaran.api.stream import channel
+from trimaran.api.stream.frames import FRAMES_MAX, MESSAGE_BYTES_MAX, REQUESTS_MAX
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.settings import QueueSettings
+
+__all__ = ["place"]
+MIB = 1024 * 1024
+
+
+def packed(*frames: list) -> bytes:
+    return masked(BINARY, msgspec.msgpack.encode(frames))
+
+
+@asynccontextmanager
+async def raw(node: Gateway) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Open a MessagePack stream that reads only when the test does."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", node.port, limit=4096)
+    writer.write(HANDSHAKE)
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
+    try:
+        yield reader, writer
+    finally:
+        writer.transport.abort()
+
+
+async def close_code(reader: asyncio.StreamReader) -> int:
+    """Read up to the close frame."""
+    async with asyncio.timeout(TIMEOUT_S):
+        while True:
+            first, size = await reader.readexactly(2)
+            if size >= 126:
+                size = int.from_bytes(await reader.readexactly(2 if size == 126 else 8))
+            payload = await reader.readexactly(size)
+            if first == 0x88:
+                return int.from_bytes(payload[:2])
+
+
+async def test_handshake_defaults_to_json_and_refuses_other_requests(node: Gateway) -> None:
+    async with node.http.ws_connect("/v1/stream", compress=15) as socket:
+        assert (socket.compress, (await socket.receive_json())[0][0]) == (0, "hello")
+    with pytest.raises(WSServerHandshakeError, match="400"):
+        await node.http.ws_connect("/v1/stream", protocols=["mqtt"])
+    plain = await node.http.get("/v1/stream")
+    assert (plain.status, (await plain.json())["type"]) == (426, "urn:trimaran:upgrade-required")
+
+
+async def test_stream_works_over_https(place: Place) -> None:
+    client = FakeClient()
+    client._apply(PutQueue("jobs", QueueSettings()))
+    server = HttpServer(client, HttpSettings(), place.certificate)
+    url = f"https://localhost:{await server.start('127.0.0.1', 0)}"
+    async with ClientSession(url, connector=TCPConnector(ssl=place.tls_context())) as http, connect(http) as peer:
+        await peer.call("send", "jobs", {"body": "a" * 500_000})
+        await peer.subscribe(1, "jobs")
+        assert bodies(await peer.messages(1, 1)) == ["a" * 500_000]
+        closing = asyncio.create_task(server.close())
+        assert (await peer.closed())[0] == 1001
+        await closing
+
+
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (b"\x82\x01\x90", 1002),  # not masked
+        (masked(0xC2, b"\x90"), 1002),  # compressed
+        (masked(0x83, b""), 1002),
+        (masked(0x80, b"\x90"), 1002),  # a continuation of nothing
+        (masked(0x02, b"") + masked(0x82, b"\x90"), 1002),
+        (masked(PING, b"p" * 126), 1002),
+        (b"GET / HTTP/1.1\r\n\r\n", 1002),
+        (masked(0x81, b"[]"), 1003),
+        (masked(BINARY, b""), 1007),
+        (masked(BINARY, b"\x91" * 100_000), 1007),
+        (masked(BINARY, b"\x91\x94\xa4send\1\xa1q" + b"\x91" * 100_000 + b"\0"), 1007),
+        (masked(BINARY, msgspec.msgpack.encode(["send", 1, "jobs", {}])), 1007),
+        (packed(["receive", 1, "jobs", {}]), 1007),
+        (packed(["send", -1, "jobs", {}]), 1007),
+        (packed(["send", 1, "jobs", {"body": "a"}, {"idempotencykey": "k"}]), 1007),
+        (packed(["send", 1, "jobs", {"body": "a"}], ["credit", 1]), 1007),
+        (packed(*[["send", 0, "jobs", {"body": "a"}]] * (FRAMES_MAX + 1)), 1009),
+        (b"\x82\xff" + b"\xff" * 12, 1009),
+        (masked(0x02, bytes(MESSAGE_BYTES_MAX)) + masked(0x80, b"x"), 1009),
+    ],
+    ids=lambda value: str(value) if isinstance(value, int) else value[:8].hex(),
+)
+async def test_malformed_input_closes_only_its_own_stream(node: Gateway, data: bytes, code: int) -> None:
+    async with raw(node) as (reader, writer), connect(node) as other:
+        writer.write(data)
+        assert await close_code(reader) == code
+        await other.call("send", "jobs", {"body": "a"})
+        assert (await counts(node), node.budget.held) == ((1, 0), 0)
+
+
+async def test_oversized_message_gets_its_reason_while_the_client_is_still_writing(node: Gateway) -> None:
+    async with connect(node) as peer:
+        await peer.write(["send", 1, "jobs", {"body": "a" * 4 * MIB}])
+        code, problem = await peer.closed()
+    assert (code, problem["detail"]) == (1009, "A WebSocket message may have at most 1048576 bytes.")
+
+
+async def test_fragmented_message_may_have_a_ping_in_between(node: Gateway) -> None:
+    data = msgspec.msgpack.encode([["send", 1, "jobs", {"body": "a"}]])
+    async with raw(node) as (reader, writer):
+        writer.write(masked(0x02, data[:5]) + masked(PING, b"there?") + masked(0x80, data[5:]))
+        await reader.readuntil(b"\x8a\x06there?")
+        await reader.readuntil(b"message_id")
+
+
+async def test_client_that_does_not_read_is_closed_and_others_get_the_messages() -> None:
+    async with gateway() as node, raw(node) as (_, writer):
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        writer.write(packed(["subscribe", 1, "jobs", {"credit": 10_000}]))
+        await node.client.waiting.wait()
+        [stream] = streams_of(node).open
+        while not node.budget.held:
+            await send(node, "jobs", "a" * 200_000)
+        _, leased = await counts(node)
+        await send(node, "jobs", *"bcd")
+        async with connect(node, MSGPACK) as other:  # the same pool
+            await other.subscribe(1, "jobs", credit=100)
+            assert bodies(await other.messages(1, 3))[-3:] == ["b", "c", "d"]
+            assert stream.subscriptions[1].credit == 10_000 - leased
+            assert stream._timer.when() - asyncio.get_running_loop().time() <= 30
+            stream._timer._run()
+            assert node._server.meter.stream_closes == {1008: 1}
+            writer.transport.abort()
+            await until(lambda: node.budget.held == 0)
+
+
+async def test_slow_reader_gets_all_messages_in_order(node: Gateway) -> None:
+    async with connect(node, MSGPACK) as peer:
+        await peer.subscribe(1, "jobs", credit=1000)
+        [stream], sent = streams_of(node).open, 0
+        while not stream.is_congested:
+            sent += 1
+            await send(node, "jobs", "a" * 200_000)
+        await send(node, "jobs", "last")
+        held = await peer.messages(1, sent + 1)
+        assert [(each["message_id"], each["attempt"]) for each in held] == [(id_, 1) for id_ in range(1, sent + 2)]
+        await peer.call("ack", "jobs", receipts(held))
+        assert (node.budget.held, stream._timer) == (0, None)
+
+
+@pytest.mark.parametrize("flood", [masked(PING, b"p" * 125) * 1000, packed(*[["send", 1, "?", {}]] * 500)], ids=len)
+async def test_flood_from_a_client_that_does_not_read_stops_being_read(node: Gateway, flood: bytes) -> None:
+    async with raw(node) as (_, writer):
+        [stream] = streams_of(node).open
+        writer.write(flood * 100)
+        await until(lambda: stream.is_congested and not stream._is_reading and not stream.in_flight)
+        assert 0 < node.budget.held < 2 * MIB
+        async with connect(node) as other:
+            await other.call("send", "jobs", {"body": "a"})
+
+
+@asynccontextmanager
+async def stalled(node: Gateway) -> AsyncIterator[None]:
+    """Hold back the cluster's responses."""
+    submit, proceed = node.client.submit, asyncio.Event()
+
+    async def wait_and_submit(*arguments: object, **options: object) -> object:
+        await proceed.wait()
+        return await submit(*arguments, **options)
+
+    node.client.submit = wait_and_submit
+    try:
+        yield
+    finally:
+        proceed.set()
+
+
+async def test_flood_of_requests_waits_for_those_in_flight(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(channel, "REQUESTS_MAX", REQUESTS_MAX // 16)
+    async with raw(node) as (_, writer):
+        [stream] = streams_of(node).open
+        async with stalled(node):
+            writer.write(packed(["send", 0, "jobs", {"body": "a" * 100}]) * 300)
+            await until(lambda: not stream._is_reading and stream._deferred is None)
+            assert stream.in_flight == REQUESTS_MAX // 16
+        await until(lambda: node._server.meter._requests.get("STREAM send") == {201: 300})
+        await until(lambda: node.budget.held == 0)
+
+
+async def test_memory_budget_slows_a_busy_stream_and_closes_one_that_does_not_fit() -> None:
+    async with gateway(in_flight_bytes_max=4 * MIB) as node, connect(node) as busy, connect(node) as late:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        async with stalled(node):
+            for number in range(1, 11):
+                await busy.write(["send", number, "jobs", {"body": "a" * 100_000}])
+            await until(lambda: node.budget.large.held >= node.budget.large.share)
+            await late.write(["send", 1, "jobs", {"body": "a" * 900_000}])
+            code, problem = await late.closed()
+            assert (code, problem["type"]) == (1013, "urn:trimaran:busy")
+        for number in range(1, 11):
+            await busy.take(number, "ok")
+        await until(lambda: node.budget.held == 0)
+
+
+async def test_memory_budget_pauses_a_subscription(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.api.stream.subscriptions.retry_after_s", lambda _: 0.01)
+    await send(node, "jobs", "a")
+    node.budget.large.swap("127.0.0.1", 0, node.budget.large.share)
+    async with connect(node) as peer:
+        await peer.subscribe(1, "jobs")
+        await until(lambda: "busy" in node._server.meter._refusals)
+        assert await counts(node) == (1, 0)
+        node.budget.large.swap("127.0.0.1", node.budget.large.share, 0)
+        assert bodies(await peer.messages(1, 1)) == ["a"]
+
+
+async def test_silent_client_is_pinged_and_then_closed(node: Gateway) -> None:
+    async with connect(node, JSON, autoping=False) as peer:
+        streams = streams_of(node)
+        [stream] = streams.open
+        for _ in range(2):
+            heard_s = stream.heard_s
+            await streams.check_silence(heard_s + 44)
+            assert (await peer.socket.receive()).type is WSMsgType.PING
+            await peer.socket.pong()
+            await until(lambda: stream.heard_s > heard_s)  # noqa: B023
+        await streams.check_silence(time.monotonic() + 46)
+        assert (await peer.closed())[0] == 4408
+
+
+async def test_stream_outlives_the_idle_timeout_and_counts_as_a_connection() -> None:
+    async with gateway(idle_timeout_ms=50, connections_max=2) as node, connect(node) as peer:
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
+        with suppress(ConnectionError):
+            assert await reader.read() == b""  # this later connection has timed out
+        writer.close()
+        await peer.call("unsubscribe", 1)
+        async with connect(node):
+            reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
+            assert b"too-many-connections" in await reader.read()
+            writer.close()
+
+
+async def test_closed_stream_leaves_no_reference_cycle(node: Gateway) -> None:
+    await send(node, "jobs", "a")
+    gc.disable()
+    try:
+        async with connect(node) as peer:
+            await peer.subscribe(1, "jobs", credit=2)
+            await peer.call("ack", "jobs", receipts(await peer.messages(1, 1)))
+            await peer.refusal("send", "missing", {"body": "a"})
+            await peer.refusal("ack", "missing", {"receipts": ["1000000000000000f1"]})
+            [references] = [(weakref.ref(each), weakref.ref(each.caller)) for each in streams_of(node).open]
+        await until(lambda: not any(reference() for reference in references))
+    finally:
+        gc.enable()
