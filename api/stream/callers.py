@@ -58,16 +58,19 @@ class Caller:
         cache, key = self.app[KEYS], self.grant.key
         key_set = await cache.current()
         if key is None:
-            problem = no_key() if key_set.keys else None
+            is_valid, problem = not key_set.keys, no_key
         else:
-            key = await cache.find(key.id, key_set) if key.id in key_set.keys else None
-            problem = None if key is not None and key == self.grant.key else revoked()
-        if problem is not None:
-            for stream in list(self.streams):
-                stream.close(CloseCode.UNAUTHORIZED, problem)
-            raise problem
+            is_valid, problem = key.id in key_set.keys and await cache.find(key.id, key_set) == key, revoked
+        if not is_valid:
+            self.close_streams(problem())
+            raise problem()
         self.grant = Grant(key, None, key_set.throttle, key_set.changed_index)
         self.submitter = Submitter(self.app, self.grant)
+
+    def close_streams(self, problem: Problem) -> None:
+        """Close all streams, because the caller is no longer authenticated."""
+        for stream in list(self.streams):
+            stream.close(CloseCode.UNAUTHORIZED, problem)
 
     def traced(self, route: str, work: Awaitable[_T], parent: str = "", state: str = "") -> Awaitable[_T]:
         """Wrap a request in a span if tracing is enabled."""

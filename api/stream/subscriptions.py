@@ -163,6 +163,8 @@ class Pool:
             if isinstance(error, Problem) and error.slug in PAUSING_PROBLEMS:
                 asyncio.get_running_loop().call_later(retry_after_s(error), self._end_pause)
                 self._running += 1  # the pause takes this receive's place
+            elif isinstance(error, Problem) and error.status == 401:
+                caller.close_streams(error)
             else:
                 for member in list(self._members):
                     member.end()

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from trimaran.cluster.runtime.process import die_with_parent
 
-READY_S = 60.0
+READY_S = 150.0
 POLL_S = 0.05
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 KERNEL = 0

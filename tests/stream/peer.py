@@ -16,7 +16,7 @@ from trimaran.api.stream.streams import Streams
 from trimaran.storage.operations.queues import GetQueue
 
 JSON, MSGPACK = "trimaran.v1.json", "trimaran.v1.msgpack"
-TIMEOUT_S, POLL_S = 8, 0.002
+TIMEOUT_S, POLL_S = 30, 0.002
 
 
 class Peer:

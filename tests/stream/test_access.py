@@ -85,7 +85,7 @@ async def test_stream_without_a_valid_first_frame_is_closed(keyed: Gateway, firs
 
 
 async def test_stream_ignores_the_console_cookie_and_must_authenticate_in_time(keyed: Gateway) -> None:
-    form = {"key": ADMIN, "secret": SECRET}
+    form = {"id": ADMIN, "secret": SECRET}
     signed_in = await keyed.http.post("/console/sign-in", data=form, allow_redirects=False)
     cookie = signed_in.headers["Set-Cookie"].partition(";")[0]
     async with connect(keyed, headers={"Cookie": cookie}) as peer:
@@ -186,8 +186,8 @@ async def test_request_quota_refuses_frames_and_pauses_subscriptions(
         assert bodies(await peer.messages(1, 1)) == ["b"]
 
 
-async def test_message_quota_refuses_a_send_on_a_stream(keyless: Gateway) -> None:
-    await ask(keyless, "PUT", "/v1/quotas/jobs", {"messages": 1})
+async def test_storage_quota_refuses_a_send_on_a_stream(keyless: Gateway) -> None:
+    await ask(keyless, "PUT", "/v1/quotas/jobs", {"stored_bytes": 2000})
     async with connect(keyless) as peer:
         await peer.call("send", "jobs", {"body": "a"})
-        assert (await peer.refusal("send", "jobs", {"body": "b"}))["type"] == "urn:trimaran:quota-exceeded"
+        assert (await peer.refusal("send", "jobs", {"body": "b" * 2000}))["type"] == "urn:trimaran:quota-exceeded"

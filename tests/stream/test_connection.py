@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import socket
 import time
 import weakref
 from collections.abc import AsyncIterator
@@ -35,6 +36,7 @@ def packed(*frames: list) -> bytes:
 async def raw(node: Gateway) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """Open a MessagePack stream that reads only when the test does."""
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port, limit=4096)
+    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)  # or it grows to megabytes
     writer.write(HANDSHAKE)
     assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
     try:
@@ -56,8 +58,8 @@ async def close_code(reader: asyncio.StreamReader) -> int:
 
 
 async def test_handshake_defaults_to_json_and_refuses_other_requests(node: Gateway) -> None:
-    async with node.http.ws_connect("/v1/stream", compress=15) as socket:
-        assert (socket.compress, (await socket.receive_json())[0][0]) == (0, "hello")
+    async with node.http.ws_connect("/v1/stream", compress=15) as opened:
+        assert (opened.compress, (await opened.receive_json())[0][0]) == (0, "hello")
     with pytest.raises(WSServerHandshakeError, match="400"):
         await node.http.ws_connect("/v1/stream", protocols=["mqtt"])
     plain = await node.http.get("/v1/stream")
@@ -118,6 +120,16 @@ async def test_oversized_message_gets_its_reason_while_the_client_is_still_writi
     assert (code, problem["detail"]) == (1009, "A WebSocket message may have at most 1048576 bytes.")
 
 
+async def test_connection_is_dropped_if_the_client_ignores_the_close(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(channel, "CLOSE_DELAY_S", 0.01)
+    async with raw(node) as (_, writer):
+        before = node._server.meter.connections
+        writer.write(masked(BINARY, b"?"))
+        await until(lambda: node._server.meter.connections == before - 1)
+
+
 async def test_fragmented_message_may_have_a_ping_in_between(node: Gateway) -> None:
     data = msgspec.msgpack.encode([["send", 1, "jobs", {"body": "a"}]])
     async with raw(node) as (reader, writer):
@@ -132,14 +144,13 @@ async def test_client_that_does_not_read_is_closed_and_others_get_the_messages()
         writer.write(packed(["subscribe", 1, "jobs", {"credit": 10_000}]))
         await node.client.waiting.wait()
         [stream] = streams_of(node).open
-        while not node.budget.held:
-            await send(node, "jobs", "a" * 200_000)
-        _, leased = await counts(node)
+        await send(node, "jobs", *["a" * 200_000] * 10)
+        await until(lambda: node.budget.held > MIB and stream.is_congested)
         await send(node, "jobs", *"bcd")
         async with connect(node, MSGPACK) as other:  # the same pool
             await other.subscribe(1, "jobs", credit=100)
-            assert bodies(await other.messages(1, 3))[-3:] == ["b", "c", "d"]
-            assert stream.subscriptions[1].credit == 10_000 - leased
+            assert bodies(await other.messages(1, 3)) == ["b", "c", "d"]
+            assert stream.subscriptions[1].credit == 10_000 - 10
             assert stream._timer.when() - asyncio.get_running_loop().time() <= 30
             stream._timer._run()
             assert node._server.meter.stream_closes == {1008: 1}
@@ -152,8 +163,8 @@ async def test_slow_reader_gets_all_messages_in_order(node: Gateway) -> None:
         await peer.subscribe(1, "jobs", credit=1000)
         [stream], sent = streams_of(node).open, 0
         while not stream.is_congested:
-            sent += 1
-            await send(node, "jobs", "a" * 200_000)
+            sent += 5
+            await send(node, "jobs", *["a" * 200_000] * 5)
         await send(node, "jobs", "last")
         held = await peer.messages(1, sent + 1)
         assert [(each["message_id"], each["attempt"]) for each in held] == [(id_, 1) for id_ in range(1, sent + 2)]

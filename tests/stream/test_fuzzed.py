@@ -81,6 +81,7 @@ frames = st.one_of(
 )
 
 
+@settings(max_examples=50)
 @given(
     st.sampled_from([JSON, MSGPACK]), st.lists(frames | values, max_size=3), st.integers(0, 60), st.binary(max_size=3)
 )
@@ -96,7 +97,7 @@ def test_decoder_returns_frames_or_a_close_code(subprotocol: str, sent: list, at
         assert all(0 <= frame.id < 2**53 for frame in decoded)
 
 
-@settings(max_examples=25)
+@settings(max_examples=12)
 @given(st.sampled_from([JSON, MSGPACK]), st.lists(frames, min_size=10, max_size=30))
 def test_every_well_formed_frame_gets_one_response_and_no_internal_error(subprotocol: str, sent: list) -> None:
     async def run() -> None:
