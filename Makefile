@@ -119,6 +119,9 @@ BACKLOG_GIB ?= 0
 soak: $(VENV)/ready
 	$(BIN)/python -m tests.chaos.soak --minutes $(MINUTES) --backlog-gib $(BACKLOG_GIB)
 
+soak-tasks: $(VENV)/ready
+	$(BIN)/python -m tests.tasks.soak --minutes $(MINUTES)
+
 EXAMPLES ?= 100
 fuzz: $(VENV)/ready
 	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py

@@ -2,6 +2,7 @@
 
     make bench-tasks
     make bench-tasks TASKS="--only celery --rounds 1"
+    make bench-tasks TASKS="--ratios --rounds 3"
 
 One process sends tasks, first sequentially and then concurrently. One worker process then drains the backlog. Trimaran
 runs as three nodes that sync every write, and its own tasks store their results. Redis runs as one server that writes
@@ -44,7 +45,7 @@ class Contender(NamedTuple):
 OURS, CELERY, DRAMATIQ, TASKIQ, ARQ = (
     f"benchmarks.tasks.with_{name}" for name in ("trimaran", "celery", "dramatiq", "taskiq", "arq")
 )
-WORK = f"trimaran.cli.main work {OURS}:app"
+WORK = f"trimaran.cli.main work {OURS}:app --log-level warning"  # No worker logs a line for each task.
 ON_BOTH = {
     "Celery": (CELERY, f"celery --app {CELERY} worker --pool solo --without-mingle --without-gossip"),
     "dramatiq": (DRAMATIQ, f"dramatiq {DRAMATIQ} --processes 1"),
@@ -61,6 +62,9 @@ CONTENDERS = {
     },
     "arq on Redis": Contender(f"{ARQ} send", f"{ARQ} work", on_redis=True, libraries="arq.txt"),
 }
+BASELINE = "Celery on Redis"
+RATIOS_MIN = {"Trimaran's tasks, `async def`": 10, "Trimaran's tasks, `def`": 4}
+"""How many times as fast as the baseline's worker these workers must be."""
 
 
 class Figures(NamedTuple):
@@ -114,6 +118,15 @@ def row(name: str, rounds: list[dict[str, Figures]]) -> str:
     return f"| {name} | {' | '.join(cells)} |"
 
 
+def print_ratios(found: dict[str, list[dict[str, Figures]]]) -> bool:
+    """Print each worker's speed relative to the baseline, and return whether all reach their minimum."""
+    rates = {name: median(each["work"].tasks / each["work"].seconds for each in found[name]) for name in found}
+    ratios = {name: rates[name] / rates[BASELINE] for name in RATIOS_MIN if {name, BASELINE} <= rates.keys()}
+    for name, ratio in ratios.items():
+        print(f"\n{name}: {ratio:.1f} times {BASELINE} (minimum {RATIOS_MIN[name]})")
+    return all(ratio >= RATIOS_MIN[name] for name, ratio in ratios.items())
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.tasks", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -121,8 +134,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--seconds", type=float, default=1.5, help="duration of each send load; doubled for workers")
     parser.add_argument("--only", default="", help="run only contenders whose name contains this text")
+    parser.add_argument(
+        "--ratios", action="store_true", help=f"compare only the task workers with {BASELINE}, and fail if too slow"
+    )
     options = parser.parse_args()
-    names = [name for name in CONTENDERS if options.only.lower() in name.lower()]
+    names = [
+        name
+        for name in ([*RATIOS_MIN, BASELINE] if options.ratios else CONTENDERS)
+        if options.only.lower() in name.lower()
+    ]
     if not names:
         parser.error(f"--only matches none of: {'; '.join(CONTENDERS)}")
     found: dict[str, list[dict[str, Figures]]] = defaultdict(list)
@@ -135,6 +155,8 @@ def main() -> None:
     print(f"Tasks per second, and the producer's or worker's CPU time per task, on {machine()}.\n")
     print(f"| | {' | '.join(LOADS.values())} |\n|---|{'--:|' * len(LOADS)}")
     print("\n".join(row(name, rounds) for name, rounds in found.items()))
+    if not print_ratios(found) and options.ratios:
+        raise SystemExit("a worker is below its minimum")
 
 
 if __name__ == "__main__":

@@ -321,6 +321,34 @@ async def test_crash_of_a_process_that_is_being_replaced_is_recovered(work):
 
 
 @extended
+async def test_max_tasks_of_one_keeps_the_concurrency_limit_and_takes_large_arguments(work):
+    work.start("--max-tasks", "1", "--concurrency", "1")
+    first = await unruly.waits.aenqueue("end")
+    await work.has("waits", 1)
+    jobs = [await unruly.measures.aenqueue("x" * 900_000) for _ in range(2)]
+    await work.until(lambda: "replacing worker process" in work.log, "the first process is leaving")
+    with pytest.raises(TimeoutError):
+        await jobs[0].result(5)
+    assert len(work.runs("start")) == 1
+    work.unblock("end")
+    assert [await result(job) for job in (first, *jobs)] == ["end", 900_000, 900_000]
+
+
+@extended
+async def test_task_process_that_cannot_start_postpones_the_job(work):
+    work.start(WORK_IMPORT_ONCE=str(work.directory / "imported"))
+    await unruly.measures.aenqueue("x")
+
+    async def is_postponed():
+        return [(each["state"], each["attempts"]) for each in await work.client.queue("tasks").peek()] == [
+            ("delayed", 0)
+        ]
+
+    await eventually(is_postponed, "the job is postponed", TIMEOUT_S)
+    assert "could not start a task process: it exited with code 1" in work.log
+
+
+@extended
 async def test_max_memory_replaces_the_process(work):
     work.start("--max-memory", "200MiB")
     first = await result(await unruly.leaks.aenqueue(0))

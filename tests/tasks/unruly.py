@@ -19,10 +19,12 @@ from trimaran.tasks import App, current_task
 
 POLL_S = 0.02
 ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
-app = App(queues={"tasks": {"attempts_max": ATTEMPTS, "backoff": None}})
+app = App(queues={name: {"attempts_max": ATTEMPTS, "backoff": None} for name in ("tasks", "steady")})
 leaked: list[bytes] = []
 if os.environ.get("WORK_LOG_FORMAT"):
     logging.basicConfig(level=logging.INFO, format=os.environ["WORK_LOG_FORMAT"])
+if os.environ.get("WORK_IMPORT_ONCE"):  # Like an application that binds a port when it is imported.
+    Path(os.environ["WORK_IMPORT_ONCE"]).touch(exist_ok=False)
 
 
 def path(name: str) -> Path:
@@ -77,6 +79,19 @@ async def waits_briefly(name: str) -> str:
 
 
 @app.task
+def echoes(text: str, seconds: float = 0) -> str:
+    threading.Event().wait(seconds)
+    return text
+
+
+@app.task
+async def raises(name: str) -> None:
+    raise {"ValueError": ValueError, "KeyboardInterrupt": KeyboardInterrupt, "CancelledError": asyncio.CancelledError}[
+        name
+    ]
+
+
+@app.task
 def crashes(name: str) -> None:
     begin("crashes")
     wait_for(name)
@@ -128,6 +143,11 @@ def reports(number: int) -> list[int]:
     if number < 0:
         raise ValueError("no wind")
     return [number, os.getpid()]
+
+
+@app.task(timeout=600)
+def measures(text: str) -> int:
+    return len(text)
 
 
 @app.task(timeout=600)

@@ -234,7 +234,8 @@ class Worker(Aliased):
                 failure = await self._execute_retry(message)
         finally:
             self._busy -= 1
-            self._prefetcher.unsettled.pop(message.receipt, None)
+            if not (message.is_held and self._runner.is_interrupting):  # Otherwise closing the client releases it.
+                self._prefetcher.unsettled.pop(message.receipt, None)
             self._finished_s.append(time.monotonic())
             self._dispatch(None)
             await self._adjust_prefetch()

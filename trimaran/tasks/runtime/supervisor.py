@@ -61,6 +61,7 @@ class Supervisor:
         self._options, self._count = options, count
         self._processes: set[_Process] = set()
         self._slots: set[asyncio.Task[None]] = set()
+        self._missing_slots = count
         self._extensions: set[asyncio.Task[None]] = set()
         self._turn: Any = RawValue("d")
         self._client: AsyncClient | None = None
@@ -85,9 +86,7 @@ class Supervisor:
                 await stack.enter_async_context(monitoring.serve(self._options.http, self._status))
             if self._options.reload:
                 stack.callback(asyncio.create_task(reload.watch(self._reload)).cancel)
-            for _ in range(self._count):
-                self._add_slot()
-            while self._slots:
+            while self._fill_slots():
                 done, _ = await asyncio.wait(self._slots, timeout=min(TICK_S, self._options.lease_s / 10))
                 self._slots -= done
                 for slot in done:
@@ -102,8 +101,16 @@ class Supervisor:
             raise self._error
         return int(self._was_interrupted)
 
-    def _add_slot(self) -> None:
-        self._slots.add(asyncio.create_task(self._keep_slot()))
+    def _fill_slots(self) -> bool:
+        """Start the missing slots, and return whether there is any slot.
+
+        Replacements wait while the leaving processes use up the concurrency, which limits the number of processes.
+        """
+        leaving = sum(process.running for process in self._processes if process.is_leaving)
+        if leaving < self._count * self._options.concurrency and not self._stopping.is_set():
+            self._slots |= {asyncio.create_task(self._keep_slot()) for _ in range(self._missing_slots)}
+            self._missing_slots = 0
+        return bool(self._slots)
 
     async def _keep_slot(self) -> None:
         """Run a process, and replace it whenever it crashes. All of these processes use the same journal.
@@ -243,12 +250,12 @@ class Supervisor:
             journal.remove(entry)
 
     def _replace(self, process: _Process, reason: str) -> None:
-        """Start a new slot for a process that takes no more tasks."""
+        """Request a new slot for a process that takes no more tasks."""
         if not (process.is_leaving or self._stopping.is_set()):
             log.info("replacing worker process %d: %s", process.child.pid, reason)
             process.is_leaving = True
             self._restarts[reason] += 1
-            self._add_slot()
+            self._missing_slots += 1
 
     def _reload(self, path: str) -> None:
         log.info("%s has changed", path)

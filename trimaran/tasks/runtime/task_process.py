@@ -9,6 +9,7 @@ worker process records the failure instead.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import time
@@ -16,6 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from trimaran.client.errors import RetryLater
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
@@ -42,6 +44,9 @@ IDLE_S = 60.0
 """A task process exits after this long without a task."""
 EXIT_TIMEOUT_S = 5.0
 """Time for a task process to run its stop hooks and exit."""
+RETRY_DELAY_S = 10.0
+"""Delay for a job whose task process could not be started."""
+log = logging.getLogger("trimaran")
 
 
 class TaskProcesses:
@@ -68,14 +73,12 @@ class TaskProcesses:
                 child, is_ready = self._take()
                 self._journal.set_pid(message, child.pid)
                 if not is_ready and (event := await child.events.get())[0] == "exited":
-                    result = ChildProcessError(
-                        f"{PROCESS_ENDED}{describe_exit(event[1])} while loading the application"
-                    )
+                    result = _not_started(f"it {describe_exit(event[1])}")
                 else:
                     started_s = time.monotonic()
                     result = await self._follow(child, message)
             except OSError as error:
-                result = error
+                result = _not_started(str(error))
             finally:
                 if child is not None:
                     self._put_back(child, result)
@@ -114,7 +117,7 @@ class TaskProcesses:
                 async with asyncio.timeout(limit_s):
                     event = await child.events.get()
             except TimeoutError:
-                await asyncio.sleep(0.01)  # If this process was blocked, the response may be about to be read.
+                await asyncio.sleep(0.1)  # If this process was blocked, the response may be about to be read.
                 if child.events.empty():
                     return TimeoutError(f"the task exceeded its timeout, and {PROCESS_ENDED}was killed")
                 continue
@@ -150,6 +153,13 @@ class TaskProcesses:
         task = asyncio.create_task(stop())
         self._exiting.add(task)
         task.add_done_callback(self._exiting.discard)
+
+
+def _not_started(cause: str) -> RetryLater:
+    """Log that a task process did not start, and return the exception that postpones its job, which is not to blame."""
+    reason = f"could not start a task process: {cause}"
+    log.error("%s", reason)
+    return RetryLater(RETRY_DELAY_S, reason)
 
 
 class _Runner(LocalRunner):

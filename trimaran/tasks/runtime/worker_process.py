@@ -135,6 +135,7 @@ class SupervisedWorker(Worker):
         """Take no more tasks, and exit when the running ones have finished. The supervisor starts a replacement."""
         if not self.is_stopping:
             self._stop.set()
+            self.send_heartbeat()
             self._parent.send("retiring", reason)
 
     async def send_heartbeats(self) -> None:
@@ -160,11 +161,11 @@ class SupervisedWorker(Worker):
     async def _start_fetching(self, client: AsyncClient) -> None:
         client.leases.is_shared = True
         await asyncio.gather(*(self._adopt(client, entry) for entry in self._inherited.entries()))
+        self._parent.send("ready")
         if self._is_temporary:
             self._stop.set()
         else:
             await super()._start_fetching(client)
-        self._parent.send("ready")
 
     async def _adopt(self, client: AsyncClient, entry: Entry) -> None:
         """Run a task that was running when the previous process died, under the same lease and attempt."""
