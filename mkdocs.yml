@@ -45,6 +45,7 @@ nav:
       - use/producers-and-consumers.md
       - use/python.md
       - use/tasks.md
+      - use/workers.md
       - use/testing.md
       - use/sqs.md
       - use/sns.md

@@ -3,8 +3,8 @@
     make soak-tasks MINUTES=10
 
 It fails unless every healthy job returns its result, every misbehaving job becomes a dead letter after exactly its
-attempts, and memory stays flat. Two workers consume the queue `tasks`. They crash, and are killed in part or as a whole.
-A third consumes `steady`, whose tasks misbehave in every way that leaves the process alive. It is never killed, so its
+attempts, and memory stays flat. Two workers consume the queue `tasks`. They crash, and are killed in part or whole.
+A third consumes `steady`, whose tasks misbehave in ways that leave the process alive. It is never killed, so its
 processes show whether memory grows.
 """
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
+import re
 import threading
 
 import pytest
 
+from tests.client.pages import read_page
 from tests.processes.nodes import eventually
 from trimaran.tasks import App, DeadLetter, TaskFailed, Worker, current_task
 from trimaran.tasks.runtime import suspects
@@ -124,6 +126,29 @@ async def test_hooks_run_in_order_and_a_failing_hook_affects_nothing(app, caplog
     assert sorted(line for line in caplog.messages if "hook" in line) == [
         *["hook exits failed"] * 3,
         *["hook raises failed"] * 3,
+    ]
+
+
+async def test_hooks_of_the_workers_page_run(capsys):
+    names = {}
+    exec("\n".join(re.findall(r"```python\n(.*?)```", read_page("workers.md"), re.DOTALL)), names)
+    app, failed = names["app"], asyncio.Event()
+
+    @app.on_failure
+    async def notice(_):
+        failed.set()
+
+    @app.task
+    def hopeless(number: int):
+        raise DeadLetter("no wind")
+
+    async with InMemoryCluster(app):
+        await hopeless.aenqueue(7)
+        await asyncio.wait_for(failed.wait(), TIMEOUT_S)
+    assert capsys.readouterr().out.splitlines() == [
+        "opening the connection pool",
+        "hopeless {'number': 7} failed: DeadLetter('no wind')",
+        "closing the connection pool",
     ]
 
 
