@@ -33,7 +33,7 @@ from trimaran.cluster.runtime.process import python
 from trimaran.tasks import TaskFailed
 
 ATTEMPTS = 5
-LEASE_S = 6
+LEASE_S = 8
 POLL_S = 1.0
 """Interval between batches of jobs."""
 BATCHES_PER_FAULT = 8

@@ -78,6 +78,10 @@ async def work(tmp_path):
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
+        for _, _, pid in work.runs("holds_the_gil") + work.runs("hangs"):  # These cannot notice that their parent died.
+            with suppress(OSError):
+                if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    os.kill(pid, signal.SIGKILL)
         await unruly.app.close()
         if work.processes:
             print(work.log)  # noqa: T201
@@ -136,13 +140,36 @@ async def test_task_that_breaks_the_event_loop_is_dead_lettered_alone(work, how)
 
 
 async def test_leases_survive_a_task_that_holds_the_gil_for_longer(work):
-    jobs = [await unruly.waits.aenqueue("go.ended"), await unruly.holds_the_gil.aenqueue("go", 4)]
-    work.start("--lease", "3s")
+    jobs = [await unruly.waits.aenqueue("go.ended"), await unruly.holds_the_gil.aenqueue("go", 5)]
+    work.start("--lease", "4s")
     await work.has("waits", 1)
     await work.has("holds_the_gil", 1)
     work.unblock("go")
     assert [await result(job) for job in jobs] == ["go.ended", None]
     assert len(work.runs("waits")) == len(work.runs("holds_the_gil")) == 1
+
+
+@extended
+async def test_process_that_stays_blocked_is_killed_before_new_jobs_use_up_their_attempts(work):
+    work.unblock("go")
+    work.start("--lease", "3s", WORK_ATTEMPTS="5")
+    await work.until(lambda: "worker started" in work.log, "the worker has created the queue")
+    await unruly.holds_the_gil.aenqueue("go", 600)
+    await work.has("holds_the_gil", 1)
+    await result(await unruly.quick.aenqueue())
+    await work.has("holds_the_gil", 2)
+    assert [attempt for _, attempt, _ in work.runs("holds_the_gil")] == [1, 1]
+
+
+@extended
+async def test_process_that_is_killed_during_its_first_start_is_replaced(work):
+    (work.directory / "dies.py").write_text(
+        "import os\nif not os.path.exists('died'):\n    open('died', 'w').close()\n    os.kill(os.getpid(), 9)\n"
+        + APPLICATION.format(1)
+    )
+    main = work.start(target="dies", cwd=work.directory)
+    await work.until(lambda: "worker started" in work.log or main.poll() is not None, "the worker has started")
+    assert main.poll() is None
 
 
 @extended

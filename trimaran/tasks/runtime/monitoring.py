@@ -97,7 +97,7 @@ async def serve(address: tuple[str, int], status: Callable[[], Status]) -> Async
         return web.Response(text="ok\n") if is_ok else web.Response(status=503, text=f"{problem}\n")
 
     async def health(_: web.Request) -> web.Response:
-        return check(status().is_healthy, "no worker process responds")
+        return check(status().is_healthy, "no worker process is running")
 
     async def readiness(_: web.Request) -> web.Response:
         return check(status().ready_processes > 0, "no worker process is taking tasks")

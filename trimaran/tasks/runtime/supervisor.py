@@ -32,12 +32,21 @@ TICK_S = 0.25
 """Interval between checks of the worker processes, or a tenth of the lease if that is shorter."""
 RESTART_DELAY_S = 1.0
 """Delay before replacing a worker process that exited before it was ready."""
-BLOCKED_S_MAX = 60.0
-"""A process that is blocked for this long, or for a lease if that is longer, is killed if it holds other jobs."""
+BLOCKED_LEASES_MAX = 2
+"""A process that is blocked for this many leases is killed, unless it can hold no other job.
+
+Nodes keep pushing messages to its free slots. Those never reach the journal, so each loses an attempt per lease.
+"""
+BLOCKED_S_MIN = 5.0
+"""A process is not killed for being blocked before this time, however short the lease is."""
+HEALTHY_S = 120.0
+"""The worker is unhealthy when it has had no running process for this long."""
 EXIT_TIMEOUT_S = 2 * CANCEL_TIMEOUT_S
 """Time after the grace period in which a process must cancel its tasks, run its stop hooks and exit."""
 UNRESPONSIVE_S = 2.0
 """After the grace period, a process whose last heartbeat is this old is killed at once."""
+KILLED = -9
+"""The exit code of a process that got SIGKILL, which is no sign of a broken application."""
 log = logging.getLogger("trimaran")
 
 
@@ -193,7 +202,7 @@ class Supervisor:
         error = process.error or TrimaranError(f"the worker process {describe_exit(code)} during start-up")
         if self._options.reload:
             log.error("%s; waiting for a source file to change", error)
-        elif self._has_been_ready and not (process.is_loaded and process.error):
+        elif (self._has_been_ready or code == KILLED) and not (process.is_loaded and process.error):
             log.error("%s; trying again", error)
         else:
             self._error = self._error or error
@@ -209,12 +218,13 @@ class Supervisor:
         if process.child.has_exited or process.was_blocked:
             return
         is_unresponsive = silent_s > UNRESPONSIVE_S and not process.has_stopped
+        is_blocked = process.is_ready and silent_s > max(BLOCKED_S_MIN, BLOCKED_LEASES_MAX * lease_s)
         if now_s > process.grace_end_s + (0 if is_unresponsive else EXIT_TIMEOUT_S):
             reason = "it did not stop in time"
         elif any(entry.state == RUNNING and 0 < entry.deadline_s < now_s for entry in entries):
             reason = "a task has not stopped at its timeout"
-        elif process.is_ready and silent_s > max(BLOCKED_S_MAX, lease_s) and len(entries) > 1:
-            reason = f"a task has blocked it for {silent_s:.0f} s while other jobs wait"
+        elif is_blocked and not process.has_stopped and (self._options.concurrency > 1 or len(entries) > 1):
+            reason = f"a task has blocked it for {silent_s:.0f} s"
         else:
             return
         log.error("killing worker process %d: %s", process.child.pid, reason)
@@ -284,7 +294,7 @@ class Supervisor:
     def _status(self) -> monitoring.Status:
         ready = [each for each in self._processes if each.is_ready and not (each.is_leaving or each.child.has_exited)]
         return monitoring.Status(
-            is_healthy=time.monotonic() - self._heard_s < 2 * max(BLOCKED_S_MAX, self._options.lease_s),
+            is_healthy=any(each.is_ready for each in self._processes) or time.monotonic() - self._heard_s < HEALTHY_S,
             ready_processes=0 if self._stopping.is_set() else len(ready),
             running_tasks=sum(process.running for process in self._processes),
             restarts=self._restarts,
