@@ -1,0 +1,226 @@
+"""The commands on damaged backups, wrong keys, full disks and bad input."""
+
+import errno
+import json
+import os
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.backup.harness import KEY, BackedUpCluster, open_restored, restored_bodies
+from trimaran.api.http.times import timestamp
+from trimaran.cli.backup import options
+from trimaran.cli.main import run
+from trimaran.cluster.backup import destination, restore, snapshot
+from trimaran.cluster.backup.catalog import Catalog
+from trimaran.cluster.backup.errors import BackupError
+from trimaran.cluster.backup.objects import KEY_PREFIX, Codec
+from trimaran.cluster.backup.writer import Plan
+from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.log.files import FolderFile
+from trimaran.storage.lookup import find_queue
+
+FOLDERS = ("shard-0/bodies", "shard-0/state", "shard-0/snapshots", "shard-0/log", "points")
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory) -> Path:
+    """Encrypted and plain backups with two snapshot points and two log points, of 2, 4, 6 and 8 messages."""
+    directory = tmp_path_factory.mktemp("original")
+    for name, key in (("backups", KEY), ("plain", None)):
+        with closing(BackedUpCluster(tmp_path_factory.mktemp("cluster"), "a")) as cluster:
+            plan = Plan(every_ms=60_000, follows=True)
+            process = cluster.serve("q").writer(plan, destination.Directory(directory / name), key)
+            for number in range(4):
+                cluster.run(0.1)
+                cluster.produce("q", 2)
+                process.snapshot() if number < 2 else process.follow(cluster.now_s + 0.05)
+    (directory / "key").write_text(KEY_PREFIX + KEY.hex())
+    return directory
+
+
+@pytest.fixture
+def cli(original, tmp_path, monkeypatch, capsys):
+    """Run a backup command in a copy of `original`, and return its output."""
+    shutil.copytree(original, tmp_path, dirs_exist_ok=True)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TRIMARAN_STORE_BYTES_MAX", "128MiB")
+
+    def command(line: str, code: int = 0) -> str:
+        assert run(["backup", *line.split()]) == code, capsys.readouterr().err
+        out, err = capsys.readouterr()
+        return err if code else out
+
+    return command
+
+
+def ready(data: str) -> int:
+    with closing(open_restored(Path(data))) as store:
+        return find_queue(store, "q").ready
+
+
+def disk_full(*_, **__):
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def test_list_verify_and_restore_at_a_time(cli):
+    first, second = json.loads(cli("list backups --key key --json"))["points"]
+    assert (first["messages"], first["log_until"], second["messages"]) == (2, None, 4)
+    assert "log until" in cli("list backups --key key")
+    assert cli("verify backups --key key") == f"point 4 of {second['log_until']} is complete\n"
+    assert "restores, and has the right digest" in cli(f"verify plain --plain --deep --at {second['time']}")
+    assert f"Restored point 1 of {first['time']}" in cli(f"restore backups --key key --data a --at {first['time']}")
+    cli("restore backups --key key --data b")
+    assert (ready("a"), ready("b")) == (2, 8)
+    assert f"choose {first['time']} or later" in cli(f"restore backups --key key --data c --at {timestamp(5)}", 1)
+
+
+def damage(how: str, path: Path, other: Path) -> None:
+    content = path.read_bytes()
+    if how == "missing":
+        path.unlink()
+    elif how == "truncated":
+        path.write_bytes(content[:-1])
+    elif how == "altered":
+        path.write_bytes(content[:40] + bytes([content[40] ^ 1]) + content[41:])
+    else:
+        path.write_bytes(other.read_bytes())
+
+
+@pytest.mark.parametrize("how", ["missing", "truncated", "altered", "swapped"])
+@pytest.mark.parametrize("folder", FOLDERS)
+def test_damaged_object_is_named_and_nothing_is_restored(cli, folder, how):
+    *_, other, path = sorted(Path("backups/c", folder).iterdir())
+    if folder == "points":
+        path, other = other, path  # without the newest manifest, the point before it is the newest
+    damage(how, path, other)
+    error = cli("restore backups --key key --data new", 1)
+    assert str(path) in error
+    assert "choose another point with --at" in error
+    assert list(Path().glob("new/*")) == []
+    if how in ("missing", "truncated"):
+        assert str(path) in cli("verify backups --key key", 1)
+
+
+def test_deep_verify_finds_an_altered_plain_object_that_has_the_right_size(cli):
+    path = min(Path("plain/c/shard-0/bodies").iterdir())
+    damage("altered", path, path)
+    cli("verify plain --plain")
+    assert f"{path} fails verification" in cli("verify plain --plain --deep", 1)
+
+
+@pytest.mark.parametrize("key", [KEY, None], ids=["encrypted", "plain"])
+def test_object_is_valid_only_under_its_own_name_and_with_every_bit_intact(key):
+    codec = Codec(key)
+    stored = codec.encode("a", b"content " * 20)
+    assert len(stored) < 100
+    assert codec.decode("a", stored, "a") == b"content " * 20
+    flipped = [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :] for at in range(len(stored))]
+    for path, content in [("b", stored), *(("a", each) for each in flipped), *(("a", stored[:n]) for n in range(len(stored)))]:
+        with pytest.raises(BackupError):
+            codec.decode(path, content, path)
+
+
+def test_damaged_manifest_leaves_the_other_points_usable(cli):
+    first, _ = json.loads(cli("list backups --key key --json"))["points"]
+    Path("backups/c/points/0000000003").write_bytes(b"")
+    assert "point 1 of" in cli(f"verify backups --key key --at {first['time']}")
+    Path("backups/c/points/0000000004").write_bytes(b"")
+    assert "points/0000000003 is truncated" in cli("list backups --key key", 1)
+    assert "point 2 of" in cli("verify backups --key key --at 2100-01-01T00:00:00Z")
+
+
+def test_key_is_private_never_overwritten_and_the_only_one_that_works(cli):
+    cli("key other")
+    assert Path("other").stat().st_mode & 0o777 == 0o600
+    assert "exists already" in cli("key other", 1)
+    assert "was encrypted with another key" in cli("restore backups --key other --data new", 1)
+    assert not Path("new").exists()
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("list backups", 2, "give either --key FILE"),
+        ("list backups --key key --plain", 2, "give either --key FILE"),
+        ("list backups --plain", 1, "is encrypted: give its key"),
+        ("list backups --key absent", 1, "cannot read the backup key absent"),
+        ("list backups --key backups/c/points/0000000001", 1, "is not a backup key"),
+        ("list elsewhere --plain", 1, "elsewhere has no backups"),
+        ("list key --plain", 1, "Not a directory"),
+        ("list gs://bucket --plain", 2, "give a directory, or s3://BUCKET/PREFIX"),
+        ("list s3:// --plain", 1, "names no bucket"),
+        ("list plain --plain --cluster d", 2, "only of c"),
+        ("verify plain --plain --at 2030-01-01T00:00:00", 2, "no UTC offset"),
+        ("restore plain --plain", 2, "give the node's --config"),
+        ("restore plain --plain --data backups", 1, "backups is not empty (it contains c)"),
+        ("restore plain --plain --data key", 1, "Not a directory"),
+        ("restore plain --plain --data new --restore-id 7", 2, "is not an id"),
+        ("restore plain --plain --data new --restore-id 9-1-0123456789abcdef", 1, "has no point 9"),
+        ("run plain --plain --follow", 2, "--follow needs --every"),
+        ("run plain --plain --every 0", 2, "between 1s and 366d"),
+        ("run plain --plain --data absent", 1, "Run this beside a node"),
+    ],
+)
+def test_bad_input_gets_a_remedy(cli, line, code, message):
+    assert message in cli(line, code)
+
+
+def test_restore_id_demands_the_same_options_on_every_node(cli):
+    restore_id = json.loads(cli("restore plain --plain --data a --json"))["restore_id"]
+    assert "does not match" in cli(f"restore plain --plain --data b --restore-id {restore_id} --without-keys", 2)
+    Path("node.toml").write_text('peers = "n1=127.0.0.1:1,n2=127.0.0.1:2"')
+    assert "does not match" in cli(f"restore plain --plain --data b --restore-id {restore_id} --config node.toml", 2)
+
+
+def test_restore_needs_a_choice_between_several_clusters(cli):
+    old = Catalog(destination.Directory(Path("plain")), Codec(None), "c")
+    Catalog(old.destination, Codec(None), "d").create_point(old.point(1))
+    assert "several clusters (c, d)" in cli("restore plain --plain --data new", 2)
+    assert "Restored point 4" in cli("restore plain --plain --data new --cluster c")
+
+
+def test_restore_accepts_a_mounted_volume_and_the_remains_of_a_killed_restore(cli, monkeypatch, capsys):
+    for folder in ("lost+found", "restoring/store"):
+        Path("volume", folder).mkdir(parents=True)
+    Path("volume/seal.key").write_text("the node's own")
+    monkeypatch.setattr(options, "PROGRESS_S", 0.0)
+    assert run(["backup", "restore", "plain", "--plain", "--data", "volume"]) == 0
+    assert "restoring: 100 %" in capsys.readouterr().err
+    assert sorted(os.listdir("volume")) == ["identity.json", "lost+found", "seal.key", "shard-0"]
+    assert ready("volume") == 8
+
+
+@pytest.mark.parametrize("when", ["from the start", "during the bodies", "during the log"])
+def test_restore_to_a_full_disk_leaves_it_empty(cli, monkeypatch, when):
+    if when == "from the start":
+        monkeypatch.setattr(restore, "free_bytes", lambda path: 10)
+    elif when == "during the bodies":
+        monkeypatch.setattr(FolderFile, "pwritev", disk_full)
+    else:
+        append = DiskStore.append
+        monkeypatch.setattr(
+            DiskStore, "append", lambda *given: (monkeypatch.setattr(FolderFile, "pwritev", disk_full), append(*given))
+        )
+    assert "has free space" in cli("restore plain --plain --data new", 1)
+    assert os.listdir("new") == []
+
+
+@pytest.mark.parametrize("place", ["destination", "spool"])
+def test_backup_to_a_full_disk_leaves_nothing_behind_and_succeeds_later(single, tmp_path, monkeypatch, place):
+    sent, process, write = single.produce("q", 3), single.writer(), destination.write_atomically
+    with monkeypatch.context() as patch:
+        if place == "spool":
+            patch.setattr(snapshot.tempfile, "TemporaryFile", disk_full)
+        else:
+            patch.setattr(
+                destination,
+                "write_atomically",
+                lambda path, *rest, **more: (disk_full if "bodies" in path.parts else write)(path, *rest, **more),
+            )
+        with pytest.raises(BackupError, match=f"No space left.*{'TMPDIR' if place == 'spool' else 'shorten --keep'}"):
+            process.snapshot()
+    assert [path for path in single.root.rglob("*") if path.is_file()] == single.recorded == []
+    assert restored_bodies(tmp_path, single.catalog, process.snapshot()) == sent

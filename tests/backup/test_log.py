@@ -1,0 +1,150 @@
+"""Following the log: points in time, gaps, and the limits of the log that replicas retain."""
+
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from tests.backup.harness import BackedUpCluster, RestoredCluster, open_restored, restored_bodies
+from trimaran.cluster.backup import writer
+from trimaran.cluster.backup.errors import ClusterUnavailableError, StoppedError
+from trimaran.cluster.backup.writer import Plan
+from trimaran.storage.levels import read_level
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.queues import PurgeQueue, PutQueue
+from trimaran.storage.settings import QueueSettings
+
+FOLLOW = Plan(every_ms=3_600_000, follows=True)
+
+
+@pytest.fixture(autouse=True)
+def _short_intervals(monkeypatch):
+    monkeypatch.setattr(writer, "LOG_POINT_S", 0.2)
+    monkeypatch.setattr(writer, "LOG_POLL_S", 0.1)
+
+
+def follow(cluster, process) -> bool:
+    return process.follow(cluster.now_s + 0.3)
+
+
+def newest(cluster):
+    return cluster.catalog.point(cluster.catalog.numbers()[-1])
+
+
+def test_point_in_time_restore_to_just_before_a_purge(single, tmp_path):
+    sent, process = single.produce("q", 3), single.writer(FOLLOW)
+    first = process.snapshot()
+    for _ in range(3):
+        sent += single.produce("q", 3)
+        single.checkpoint()
+        assert follow(single, process)
+    assert single.consume("q", 2) == sent[:2]
+    assert follow(single, process)
+    single.do(PurgeQueue("q"))
+    assert follow(single, process)
+
+    catalog, purged = single.catalog, newest(single)
+    assert catalog.numbers() == [1, 2, 3, 4, 5, 6]  # none for the intervals without entries
+    assert catalog.point_at(catalog.numbers(), purged.at_ms) == purged
+    assert catalog.point_at(catalog.numbers(), first.at_ms - 1) is None
+    assert restored_bodies(tmp_path, catalog, catalog.point_at(catalog.numbers(), purged.at_ms - 1)) == sent[2:]
+    assert restored_bodies(tmp_path, catalog, purged) == []
+
+
+@pytest.mark.parametrize("is_raised", [False, True], ids=["a backup at level 7", "a raise in the log"])
+def test_restore_reaches_level_8_from(tmp_path, is_raised):
+    with closing(BackedUpCluster(tmp_path, "a")) as cluster:
+        cluster.level_max["a"] = 7
+        cluster.start()
+        cluster.run(0.5)
+        cluster.do(PutQueue("q", QueueSettings()))
+        cluster.stop("a")
+        cluster.level_max["a"] = 8
+        sent, process = cluster.serve().produce("q", 2), cluster.writer(FOLLOW)
+        assert process.snapshot().level == 7
+        if is_raised:
+            cluster.do(RaiseLevel(8))
+        sent += cluster.produce("q", 2)
+        assert follow(cluster, process)
+    with RestoredCluster(tmp_path / "new", cluster.catalog, newest(cluster)) as restored:
+        with closing(open_restored(restored.directory / "x")) as store:
+            assert read_level(store) == 8
+        assert restored.resume().consume("q") == sent
+
+
+def test_follow_writes_a_last_point_when_it_is_stopped_or_the_cluster_is_lost(single, tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "LOG_POINT_S", 10.0)
+    process = single.writer(FOLLOW)
+    process.snapshot()
+    sent = single.produce("q", 2)
+    single.stop_writer_after(0.3)
+    with pytest.raises(StoppedError):
+        process.follow(single.now_s + 60)
+    assert newest(single).number == 2
+
+    sent += single.produce("q", 2)
+    lost_s = single.now_s + 0.3
+    single.on_step = lambda: single.now_s >= lost_s and single.close()
+    with pytest.raises(ClusterUnavailableError):
+        process.follow(single.now_s + 60)
+    assert restored_bodies(tmp_path, single.catalog, newest(single)) == sent
+
+
+def test_follow_tells_the_cluster_of_its_points(single, monkeypatch):
+    monkeypatch.setattr(writer, "RECORD_S", 0.1)
+    process = single.writer(FOLLOW)
+    first = process.snapshot()
+    single.run(0.1)
+    single.produce("q")
+    follow(single, process)
+    assert single.recorded[-1] == (newest(single).at_ms, FOLLOW.every_ms) != (first.at_ms, FOLLOW.every_ms)
+
+
+def test_log_retention_for_a_stalled_writer_is_bounded_and_a_gap_causes_a_snapshot(tmp_path):
+    with closing(BackedUpCluster(tmp_path, "a")) as cluster:
+        cluster.tuning = replace(cluster.tuning, backup_log_bytes=200_000)
+        engine = cluster.serve("q").replicas["a"].engine
+        sent, retained = [], []
+
+        def stall_once_then_stop():
+            if cluster.recorded and not sent:
+                for _ in range(8):
+                    sent.extend(cluster.produce("q", 1, 60_000))
+                    cluster.checkpoint()
+                    retained.append(engine.last_index + 1 - engine.first_index)
+            if len(cluster.recorded) == 2:
+                raise StoppedError
+
+        cluster.on_step = stall_once_then_stop
+        with pytest.raises(StoppedError):
+            cluster.writer(FOLLOW).run()
+    assert retained[:3] == [1, 2, 3]
+    assert max(retained) == 3
+    assert cluster.warnings == ["no node has the log after the last point: taking a new snapshot"]
+    assert restored_bodies(tmp_path, cluster.catalog, newest(cluster)) == sent
+
+
+@pytest.mark.parametrize("cause", ["low disk space", "a disconnect"])
+def test_log_retention_ends_at(single, cause):
+    single.writer(FOLLOW).snapshot()
+    replica = single.replicas["a"]
+    single.produce("q")
+    single.checkpoint()
+    assert replica.engine.first_index <= replica.engine.last_index
+    single.fill("a") if cause == "low disk space" else replica.forget_gateway("backup")
+    single.checkpoint()
+    assert replica.engine.first_index > replica.engine.last_index
+
+
+def test_prune_keeps_the_snapshot_and_log_of_the_oldest_wanted_point(single, tmp_path):
+    process, sent = single.writer(FOLLOW._replace(keep_ms=50_000)), []
+    for _ in range(3):
+        process.snapshot()
+        sent += single.produce("q")
+        follow(single, process)
+        single.now_s += 100
+        single.run(0.1)
+    process.snapshot()
+    assert single.catalog.numbers() == [5, 6, 7]
+    assert len(single.objects("log")) == 1
+    assert restored_bodies(tmp_path, single.catalog, single.catalog.point(6)) == sent
