@@ -95,6 +95,9 @@ bench-checks: $(VENV)/ready
 bench-sizes: $(VENV)/ready
 	$(BIN)/python -m benchmarks.sizes $(SIZES)
 
+bench-backup: $(VENV)/ready
+	$(BIN)/python -m benchmarks.backup $(BACKUP)
+
 bench-versus: $(VENV)/ready
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
 

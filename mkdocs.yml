@@ -73,6 +73,7 @@ nav:
       - operate/monitoring.md
       - operate/console.md
       - operate/membership.md
+      - operate/backup.md
       - operate/recovery.md
       - operate/upgrading.md
       - operate/runbooks.md

@@ -118,7 +118,11 @@ def test_object_is_valid_only_under_its_own_name_and_with_every_bit_intact(key):
     assert len(stored) < 100
     assert codec.decode("a", stored, "a") == b"content " * 20
     flipped = [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :] for at in range(len(stored))]
-    for path, content in [("b", stored), *(("a", each) for each in flipped), *(("a", stored[:n]) for n in range(len(stored)))]:
+    for path, content in [
+        ("b", stored),
+        *(("a", each) for each in flipped),
+        *(("a", stored[:n]) for n in range(len(stored))),
+    ]:
         with pytest.raises(BackupError):
             codec.decode(path, content, path)
 

@@ -83,6 +83,7 @@ class Load:
         await eventually(has_sent, f"{count} more messages are sent")
 
 
+@pytest.mark.extended
 async def test_restore_after_a_backup_under_load_keeps_the_history_and_reuses_no_id(tmp_path):
     backups = (tmp_path / "backups", "--key", tmp_path / "backup.key")
     await trimaran("backup", "key", backups[-1])
@@ -129,7 +130,6 @@ async def test_restore_after_a_backup_under_load_keeps_the_history_and_reuses_no
         )
 
 
-@pytest.mark.extended
 async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_sigterm(tmp_path):
     backups = (tmp_path / "backups", "--plain")
     async with Cluster(tmp_path, 1) as cluster:
