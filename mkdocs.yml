@@ -46,6 +46,7 @@ nav:
       - use/python.md
       - use/tasks.md
       - use/workers.md
+      - use/workflows.md
       - use/testing.md
       - use/sqs.md
       - use/sns.md

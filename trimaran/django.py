@@ -102,6 +102,8 @@ class TrimaranBackend(_Backend):
             self._signal(
                 "task_finished", self._result(record, result.id, "FAILED" if record["errors"] else "SUCCESSFUL")
             )
+        if not (note := self._task.signature.result_body(record)).startswith("{"):
+            raise DeadLetter(note[:1000])
         return record
 
     def get_result(self, result_id: str) -> Any:

@@ -284,14 +284,14 @@ async def test_ack_with_a_lost_response_succeeds_only_if_the_message_is_gone(
 async def test_receive_survives_an_outage_longer_than_the_retry_timeout(
     client: AsyncClient, queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:
-    client.nodes._retry_timeout_s = 0.01
+    client.nodes.retry_timeout_s = 0.01
     node.client.fails_with = unknown()
     consuming = asyncio.ensure_future(anext(queue.receive()))
     async with asyncio.timeout(20):
         while "receiving from q failed, retrying" not in caplog.text:  # noqa: ASYNC110
             await asyncio.sleep(0)
         node.client.fails_with = None
-        client.nodes._retry_timeout_s = 10
+        client.nodes.retry_timeout_s = 10
         await queue.send("x")
         assert (await consuming).body == "x"
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import assert_type
 
 from trimaran import AsyncClient, AsyncMessage, Client, Message
-from trimaran.tasks import App, AsyncJob, Job
+from trimaran.tasks import PREVIOUS, App, AsyncJob, Job
 
 
 @dataclass
@@ -86,6 +86,9 @@ async def tasks() -> None:
     assert_type(add.enqueue(1, 2).result(timeout=timedelta(seconds=1)), int)
     assert_type(await (await add.aenqueue(1, 2)).result(), int)
     assert_type(await render.ajob(7).result(), str)
+    assert_type(app.enqueue_batch(add.bind(one, 2) for one in range(3)), list[Job[int]])
+    app.chain(add.bind(1, 2), app.group([render, add.bind(PREVIOUS, 1)])).then(add.bind(1, 2))
+    add.bind(PREVIOUS, "x")  # type: ignore[arg-type]
     add("x", 2)  # type: ignore[arg-type]
     add.enqueue(1)  # type: ignore[call-arg]
     render.enqueue("x")  # type: ignore[arg-type]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from types import ModuleType
+from typing import Any
 
 import pytest
 
@@ -28,3 +29,12 @@ def test_tasks_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch:
     assert output[:2] == ["Ahoy, Ann!", "Ahoy, Bob!"]
     assert "'code': 'delayed'" in output[2]
     exec(tests, vars(shop))
+
+
+def test_workflows_docs_samples_print_what_their_comments_say(capsys: pytest.CaptureFixture[str]) -> None:
+    module, *others = re.findall(r"```python\n(.*?)```", read_page("workflows.md"), re.DOTALL)
+    names: dict[str, Any] = {}
+    exec(module, names)
+    with InMemoryCluster(names["app"]):
+        exec("\n".join(others), names)
+    assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*  # (.*)", "\n".join(others))

@@ -130,6 +130,7 @@ async def test_dead_letter_skips_retries_and_retry_later_counts_no_attempt() -> 
     [
         (lambda: object(), "its result cannot be stored: .*not JSON serializable"),
         (lambda: "x" * 70_000, "its result cannot be stored: .*65536"),
+        (lambda: (each for each in "ab"), "returned a generator"),
         (lambda: next(iter(())), "StopIteration"),
         (lambda: sys.exit(3), r"sys.exit\(3\)"),
         (lambda: int("\udce9"), "invalid literal"),
@@ -158,7 +159,9 @@ async def test_misbehaving_task_fails_without_stopping_the_worker(
         with pytest.raises(TaskFailed, match=reason):
             await (await bad.aenqueue()).result(timeout=10)
         assert await (await good.aenqueue()).result(timeout=10) == "fine"
-    assert len(runs) == (1 if "cannot be stored" in reason else 2), "what is done is not done again"
+    assert len(runs) == (1 if "cannot be stored" in reason or "generator" in reason else 2), (
+        "what is done is not done again"
+    )
 
 
 async def test_invalid_call_is_dead_lettered_without_stopping_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:

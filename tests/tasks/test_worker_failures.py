@@ -171,3 +171,31 @@ async def test_fork_after_enqueue_works_in_both_processes(cluster: Cluster, ledg
 
     with worker(ledger):
         assert await asyncio.to_thread(fork) == 0
+
+
+@pytest.mark.extended
+async def test_workflow_steps_are_enqueued_once_while_workers_and_leaders_are_killed(
+    cluster: Cluster, ledger: Ledger
+) -> None:
+    app, quick = shop.app, shop.quick
+    await app.create_queue((await app.async_client()).queue("shop"))
+    await (await app.async_client()).queue("shop").create(attempts_max=0)
+    app.queues["shop"], settings = {}, app.queues["shop"]
+    member = app.chain(quick, quick, quick)
+    workflow = app.chain(quick.bind(1), app.group([member] * 40), quick.bind(2), app.group([quick] * 5))
+    steps = 1 + 40 * 3 + 1 + 5
+    try:
+        jobs = [await workflow.aenqueue() for _ in range(4)]
+        for round_number in range(1, 5):
+            with worker(ledger, lease="2s"):  # Leaving the block kills it.
+                await ledger.has("begin", 100 * round_number)
+                if round_number % 2:
+                    leader = cluster.nodes[await cluster.leader()]
+                    leader.kill()
+                    leader.start()
+                    await ledger.has("begin", len(ledger.lines()) + 10)
+        with worker(ledger, lease="2s"):
+            assert await asyncio.gather(*(job.result(3 * TIMEOUT_S) for job in jobs)) == [[2] * 5] * 4
+    finally:
+        app.queues["shop"] = settings
+    assert len({job for _, job, _ in ledger.lines()}) == steps * len(jobs)

@@ -96,7 +96,7 @@ class Nodes:
         if self._ca_file and not Path(self._ca_file).is_file():
             raise ValueError(f"CA file {self._ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.pem")
         self._tls: ssl.SSLContext | None = None
-        self._retry_timeout_s = retry_timeout_s
+        self.retry_timeout_s = retry_timeout_s
         self._http: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._uses_stream = uses_stream
@@ -230,12 +230,12 @@ class Nodes:
             )  # The retry timeout starts at the first failure, so it excludes long-poll time.
             elapsed_s = time.monotonic() - first_failure_s
             has_tried_all = attempts >= len(self.urls) or failure.pause_s
-            if (has_tried_all and elapsed_s + pause_s > self._retry_timeout_s) or untrusted >= len(self.urls):
-                raise failure.final_error(failures, self._retry_timeout_s, "unknown" if is_repeat else "not_done")
-            if LOG_OUTAGE_AFTER_S < elapsed_s < self._retry_timeout_s and not self._has_logged_outage:
+            if (has_tried_all and elapsed_s + pause_s > self.retry_timeout_s) or untrusted >= len(self.urls):
+                raise failure.final_error(failures, self.retry_timeout_s, "unknown" if is_repeat else "not_done")
+            if LOG_OUTAGE_AFTER_S < elapsed_s < self.retry_timeout_s and not self._has_logged_outage:
                 self._has_logged_outage = True
                 log.warning(
-                    "the cluster is unavailable; retrying for up to %g s. %s: %s", self._retry_timeout_s, url, failure
+                    "the cluster is unavailable; retrying for up to %g s. %s: %s", self.retry_timeout_s, url, failure
                 )
             await asyncio.sleep(pause_s)
 

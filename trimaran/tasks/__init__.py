@@ -21,12 +21,17 @@ from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.running import RunningTask, current_task
-from trimaran.tasks.task import Task
+from trimaran.tasks.task import PREVIOUS, BoundTask, Task
 from trimaran.tasks.worker import Worker
+from trimaran.tasks.workflows.builder import Workflow
+from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob
 
 __all__ = [
+    "PREVIOUS",
     "App",
     "AsyncJob",
+    "AsyncWorkflowJob",
+    "BoundTask",
     "Call",
     "DeadLetter",
     "Failure",
@@ -38,6 +43,8 @@ __all__ = [
     "Task",
     "TaskFailed",
     "Worker",
+    "Workflow",
+    "WorkflowJob",
     "current_task",
 ]
 

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
 from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
+from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
-from trimaran.client.client import AsyncClient
-from trimaran.client.errors import AccessDenied, Conflict, NotFound
-from trimaran.client.options import Duration, Options, Settings, encode_settings, milliseconds
+from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
+from trimaran.client.errors import AccessDenied, Conflict
+from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
+from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
+from trimaran.tasks.sending import send_batch, send_call
 from trimaran.tasks.signature import CallBody
-from trimaran.tasks.task import Task, TaskOptions
+from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.timing import schedule_times
+from trimaran.tasks.workflows.builder import Workflow
+from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, WorkflowRef
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -54,6 +59,8 @@ class App(Aliased):
         queue: The queue for tasks that do not name one.
         queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`.
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
+        enqueue_timeout: How long enqueuing may block while the cluster is down, before it raises `Unavailable`. By
+            default, it retries for a minute.
     """
 
     def __init__(
@@ -65,7 +72,11 @@ class App(Aliased):
         queue: str = "tasks",
         queues: Mapping[str, Settings] | None = None,
         middleware: Sequence[Middleware] = (),
+        enqueue_timeout: Duration | None = None,
     ) -> None:
+        self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000
+        if self.enqueue_timeout_s is not None and self.enqueue_timeout_s <= 0:
+            raise ValueError(f"enqueue_timeout must be positive, not {enqueue_timeout!r}")
         self.queue, self.queues = queue, dict(queues or {})
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
@@ -81,10 +92,15 @@ class App(Aliased):
     def connect(self, urls: str | None) -> None:
         """Point the application at another cluster. Existing jobs use that cluster too."""
         self.urls = urls
-        self.client = Client(urls, key=self._key, ca=self._ca)
+        self.client = Client(urls, key=self._key, ca=self._ca, retry_timeout=self._retry_timeout_s)
         self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None, None]]]
         self._clients = WeakKeyDictionary()
         """The client of each event loop, with the generator that closes it when the loop shuts down."""
+
+    @property
+    def _retry_timeout_s(self) -> float:
+        """Retries end before `enqueue_timeout` does, so that their error can name the cause and the outcome."""
+        return RETRY_TIMEOUT_S if self.enqueue_timeout_s is None else 0.8 * self.enqueue_timeout_s
 
     async def async_client(self) -> AsyncClient:
         """Return the client of the running event loop. It is closed when the loop shuts down, or by `close`."""
@@ -92,6 +108,8 @@ class App(Aliased):
         entry = self._clients.get(loop)
         if entry is None:
             client = self.create_client()
+            if self.enqueue_timeout_s is not None:
+                client.nodes.retry_timeout_s = self._retry_timeout_s
             entry = self._clients[loop] = client, _close_with_loop(client)
             await anext(entry[1])
         return entry[0]
@@ -149,7 +167,7 @@ class App(Aliased):
         """Register a function as a task: `@app.task`, or `@app.task(queue="videos")`.
 
         Args:
-            function: A regular or `async` function. Its arguments and result must be JSON serializable.
+            function: A regular or `async` function. Its type hints decode its arguments and its result.
             name: The name by which workers look up the task. Defaults to the function's name.
             queue: The task's queue. Defaults to the application's.
             cron: A cron expression that makes the task periodic. An occurrence is skipped while the previous one
@@ -210,6 +228,59 @@ class App(Aliased):
             raise LookupError(f"task {body.task} is not registered on this worker")
         return task
 
+    def enqueue_batch(self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None) -> list[Job[T]]:
+        """Enqueue up to 1,000 calls atomically, and return their jobs in order.
+
+            app.enqueue_batch(render.bind(video) for video in videos)
+
+        Args:
+            calls: Calls of any of the application's tasks, from `Task.bind`.
+            idempotency_key: Identifies the batch across your own retries, for ten minutes.
+
+        Raises:
+            TypeError: An argument would not arrive intact.
+            APIError: The cluster rejected a message, so none was enqueued.
+            Unavailable: No node completed the request in time.
+        """
+        calls = list(calls)
+        places = in_background(send_batch(self, self.client.core, calls, idempotency_key))
+        return [call.task.job(job_id, queue=queue) for call, (queue, job_id) in zip(calls, places, strict=True)]
+
+    async def aenqueue_batch(
+        self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None
+    ) -> list[AsyncJob[T]]:
+        """The asyncio version of `enqueue_batch`."""
+        calls = list(calls)
+        places = await send_batch(self, await self.async_client(), calls, idempotency_key)
+        return [call.task.ajob(job_id, queue=queue) for call, (queue, job_id) in zip(calls, places, strict=True)]
+
+    def chain(self, *steps: BoundTask[Any] | Task[Any, Any, Any] | Workflow) -> Workflow:
+        """Return a workflow that runs the steps one after the other: `app.chain(download.bind(url), resize).enqueue()`.
+
+        Args:
+            *steps: Calls from `Task.bind`, in which `PREVIOUS` stands for the previous step's result; tasks, which
+                get that result as their first argument; or other workflows.
+        """
+        return Workflow(self, steps, is_group=False)
+
+    def group(self, members: Iterable[BoundTask[Any] | Task[Any, Any, Any] | Workflow]) -> Workflow:
+        """Return a workflow that runs the members in parallel. Its result is the list of their results, in order.
+
+            app.group(render.bind(video) for video in videos).then(publish).enqueue()
+
+        Args:
+            members: Steps, as in `chain`.
+        """
+        return Workflow(self, members, is_group=True)
+
+    def workflow(self, workflow_id: str) -> WorkflowJob:
+        """Return a handle for an existing workflow, which any process may have enqueued."""
+        return WorkflowJob(WorkflowRef(self, workflow_id))
+
+    def aworkflow(self, workflow_id: str) -> AsyncWorkflowJob:
+        """Like `workflow`, but return an `AsyncWorkflowJob`."""
+        return AsyncWorkflowJob(WorkflowRef(self, workflow_id))
+
     def on_start(self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls before it runs its first task."""
         self.start_hooks.append(hook)
@@ -236,20 +307,7 @@ class App(Aliased):
     ) -> tuple[str, int]:
         """Internal: enqueue a call, creating the queue if necessary. Returns the queue name and the message id."""
         options = cast(TaskOptions, translate(options, TASK_OPTIONS, "App.send()"))
-        call = Call(task, arguments, dict(options.get("attributes", {})))
-        queue = client.queue(options.get("queue", task.queue), str)
-        message_options = {name: value for name, value in options.items() if name not in ("queue", "idempotency_key")}
-
-        async def send() -> int:
-            send_options = cast(Options, message_options | ({"attributes": call.attributes} if call.attributes else {}))
-            body, idempotency_key = task.signature.body(call.arguments), options.get("idempotency_key")
-            try:
-                return await queue.send(body, idempotency_key=idempotency_key, **send_options)
-            except NotFound:
-                await self.create_queue(queue)
-                return await queue.send(body, idempotency_key=idempotency_key, **send_options)
-
-        return queue.name, await self.apply_middleware(call, send)
+        return await send_call(self, client, task, arguments, options)
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
         """Create a task queue, or apply the settings given in `queues` to it. Make it allow its tasks' `attempts`."""

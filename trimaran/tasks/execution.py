@@ -12,8 +12,6 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Literal, Protocol
 
-import msgspec
-
 from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.tasks.app import App
@@ -21,7 +19,9 @@ from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
-from trimaran.tasks.signature import CallBody
+from trimaran.tasks.signature import NO_RESULT, UnknownCall, read_body
+from trimaran.tasks.workflows.plan import CONTROL_TASK
+from trimaran.tasks.workflows.steps import finish_step, handle_control, read_call
 
 Outcome = Literal["done", "retry", "failed", "postponed", "interrupted"]
 """How an attempt ended. `failed` is final. `interrupted` means a lost lease, a cancelled job, or a shutdown."""
@@ -29,7 +29,6 @@ DEPLOYMENT_S = 3600.0
 """A younger job whose task is unknown is postponed without using an attempt, as a deployment may be in progress."""
 POSTPONE_MAX_S = 30.0
 log = logging.getLogger("trimaran")
-_read_body = msgspec.json.Decoder(CallBody).decode
 
 
 class Runner(Protocol):
@@ -49,7 +48,7 @@ class Runner(Protocol):
 
 
 class UnknownTask(LookupError):
-    """The message names a task that the worker's application does not have."""
+    """The message names a task or a parameter that the worker's application does not have."""
 
 
 class Execution:
@@ -97,14 +96,20 @@ class Execution:
 
     async def _attempt(self, failure: Exception | None) -> None:
         message = self.message
-        body = _read_body(message.body)
+        body = read_body(message.body)
         self.name = body.task
+        if body.task == CONTROL_TASK:
+            return await handle_control(self._app, message, body)
         try:
             task = await self._app.find_task(body)
         except LookupError as missing:
             raise self._unknown(str(missing)) from missing.__cause__
         self.name = task.name
-        self.call = call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
+        try:
+            arguments, step = read_call(self._app, task, body)
+        except UnknownCall as error:
+            raise self._unknown(str(error)) from None
+        self.call = call = Call(task, arguments, dict(message.attributes), message)
         limits = self._app.attempt_limits.get(message.queue.name, AttemptLimits())
         self._running = running = RunningTask(message, task.retry, limits)
         if failure is not None:
@@ -112,7 +117,11 @@ class Execution:
         CURRENT.set(running)
         try:
             result = await self._app.apply_middleware(call, partial(self._call_function, call))
+            if step is not None:
+                return await finish_step(self._app, message, task, step, result)
             message.result = task.signature.result_body(result)
+            if message.result.startswith(NO_RESULT):
+                log.warning("task %s, job %d of %s has %r", task.name, message.id, message.queue.name, message.result)
         except BaseException as error:
             if _is_interruption(error, is_requested=message.is_lost or self._runner.is_interrupting):
                 raise
@@ -127,12 +136,14 @@ class Execution:
             result = signature.call(call.arguments)
         else:
             result = await self._runner.run_blocking(call, partial(copy_context().run, _call_blocking, call))
-            if not inspect.iscoroutine(result):  # A regular decorator around an `async` function returns a coroutine.
-                return result
         try:
-            return await self._runner.run_async(call, result)
+            while inspect.iscoroutine(result):  # Under a decorator, an `async` function's coroutine is the result.
+                result = await self._runner.run_async(call, result)
         except (SystemExit, KeyboardInterrupt) as error:
             raise _as_exception(error) from error
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise DeadLetter("the task returned a generator, whose code has not run: use return instead of yield")
+        return result
 
     def _unknown(self, reason: str) -> Exception:
         """Return the exception for a call that only a newer release of the application may be able to run."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from trimaran.client.aliases import Aliased
@@ -9,13 +10,13 @@ from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import AsyncClient
 from trimaran.client.codec import from_json
-from trimaran.client.errors import TaskFailed
+from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue
-from trimaran.tasks.signature import Signature
+from trimaran.tasks.signature import NoResult, Signature
+from trimaran.tasks.status import Status, observe, wait_until_ended
 
 T = TypeVar("T")
-NO_RESULT = "the task finished, but its result is no longer stored: increase the queue's history setting"
 
 
 class Clients(Protocol):
@@ -39,21 +40,31 @@ class JobRef(Generic[T]):
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
         """See `Job.result`."""
-        status = await self.queue_for(client).wait_for(self.id, timeout=timeout)
-        fate = status.get("fate", {})
-        if status["state"] == "dead" or fate["event"] not in ("acked", "forgotten"):
-            raise TaskFailed(
-                self.signature.name, status.get("reason") or fate.get("reason") or f"the job was {fate['event']}"
-            )
-        if "note" not in status:
-            raise TaskFailed(self.signature.name, NO_RESULT)
-        result: T = self.signature.read_result(status["note"])
+        state = await wait_until_ended(partial(observe, client, self.queue, self.id), timeout)
+        try:
+            result: T = self.signature.read_result(state.result_note(self.signature.name))
+        except NoResult as error:
+            raise TaskFailed(self.signature.name, str(error)) from None
         return result
+
+    async def status(self, client: AsyncClient) -> Status:
+        """See `Job.status`."""
+        return (await observe(client, self.queue, self.id)).status
 
     async def progress(self, client: AsyncClient) -> Any:
         """See `Job.progress`."""
-        status = await client.request("GET", f"{self.queue_for(client).path}/await?message_id={self.id}")
-        return from_json(status["note"], Any) if status["state"] != "gone" and "note" in status else None
+        state = await observe(client, self.queue, self.id)
+        return None if state.status == "succeeded" or state.note is None else from_json(state.note, Any)
+
+    async def cancel(self, client: AsyncClient) -> None:
+        """See `Job.cancel`."""
+        try:
+            await self.queue_for(client).cancel(self.id)
+        except NotFound:
+            state = await observe(client, self.queue, self.id)
+            if state.id == self.id:
+                raise
+            await client.queue(state.queue, str).cancel(state.id)  # It was redriven, and has a new id.
 
 
 class Job(Aliased, Generic[T]):
@@ -79,11 +90,23 @@ class Job(Aliased, Generic[T]):
             timeout: The longest time to wait. By default there is no limit.
 
         Raises:
-            TaskFailed: The task was dead-lettered, was cancelled or expired, or its result is no longer stored.
+            TaskFailed: The task was dead-lettered, was cancelled or expired, or its result is not stored.
             TimeoutError: The task did not finish within `timeout`.
             NotFound: The cluster has no record of the job.
         """
         return in_background(self._ref.result(self._client, timeout))
+
+    def status(self) -> Status:
+        """Return the job's status, without waiting.
+
+        Returns:
+            `"ready"`, `"delayed"` (also between retries), `"running"`, `"succeeded"`, `"failed"` (dead-lettered),
+            `"cancelled"` (also purged or evicted), `"expired"`, or `"unknown"` if its outcome is no longer stored.
+
+        Raises:
+            NotFound: The cluster has no record of the job.
+        """
+        return in_background(self._ref.status(self._client))
 
     def progress(self) -> Any:
         """Return the task's latest progress report, or None if it has not reported any or has completed."""
@@ -94,7 +117,7 @@ class Job(Aliased, Generic[T]):
 
         A running `async` task is cancelled. A regular function must check `current_task().is_cancelled`.
         """
-        in_background(self._ref.queue_for(self._client).cancel(self.id))
+        in_background(self._ref.cancel(self._client))
 
     def why(self) -> list[dict[str, Any]]:
         """Return the reasons why the job cannot run now, as `Queue.why` does."""
@@ -121,13 +144,17 @@ class AsyncJob(Aliased, Generic[T]):
         """Wait for the task to finish, and return its result. See `Job.result` for the errors."""
         return await self._ref.result(await self._client(), timeout)
 
+    async def status(self) -> Status:
+        """Return the job's status, without waiting. See `Job.status`."""
+        return await self._ref.status(await self._client())
+
     async def progress(self) -> Any:
         """Return the task's latest progress report, or None if it has not reported any or has completed."""
         return await self._ref.progress(await self._client())
 
     async def cancel(self) -> None:
         """Cancel the job. See `Job.cancel`."""
-        await self._ref.queue_for(await self._client()).cancel(self.id)
+        await self._ref.cancel(await self._client())
 
     async def why(self) -> list[dict[str, Any]]:
         """Return the reasons why the job cannot run now, as `Queue.why` does."""

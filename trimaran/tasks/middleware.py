@@ -28,4 +28,8 @@ class Call:
 
 
 Middleware = Callable[[Call, Callable[[], Awaitable[Any]]], Awaitable[Any]]
-"""A function `async def middleware(call, call_next)` that wraps `await call_next()` and returns its result."""
+"""A function `async def middleware(call, call_next)` that wraps `await call_next()` and returns its result.
+
+While a call is being enqueued, that result is the job's id. It is None in a batch or a workflow, whose calls are sent
+after all of them have passed the middleware.
+"""

@@ -17,7 +17,7 @@ import msgspec
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import AccessDenied, NotFound
 from trimaran.tasks.app import App, TaskSchedule
-from trimaran.tasks.signature import CallBody
+from trimaran.tasks.signature import read_body
 
 NAME_CHARACTERS_MAX = 80
 log = logging.getLogger("trimaran")
@@ -94,7 +94,7 @@ def _periodic_task(app: App, stored: dict[str, Any]) -> str:
     if stored.get("queue") not in app.queue_names:
         return ""
     try:
-        task = msgspec.json.decode(stored["message"].get("body", ""), type=CallBody).task
+        task = read_body(stored["message"].get("body", "")).task
     except msgspec.DecodeError:
         return ""
     return task if stored["schedule"] in _names(stored["queue"], task) else ""

@@ -5,15 +5,17 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cached_property, partial
-from types import GenericAlias
+from types import GenericAlias, SimpleNamespace
 from typing import Any, get_type_hints
 
 import msgspec
 
-from trimaran.client.codec import from_json, to_json
-from trimaran.client.errors import DeadLetter
 from trimaran.client.messages import NOTE_BYTES_MAX
+from trimaran.tasks.values.codec import ValueCodec
+from trimaran.tasks.values.records import classes_in
+from trimaran.tasks.values.shapes import Shape
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -23,12 +25,48 @@ if sys.version_info >= (3, 14):
 else:
     _signature = inspect.signature
 
+TYPED, NO_RESULT = "typed result: ", "no result: "
+"""The prefixes of notes that are not simply the result's JSON. No JSON text begins like them."""
 
-class CallBody(msgspec.Struct):
-    """The body of a task message."""
+
+class CallBody(msgspec.Struct, omit_defaults=True):
+    """The body of a task message. Calls with plain values have only `task` and `arguments`."""
 
     task: str
-    arguments: dict[str, msgspec.Raw] = {}
+    arguments: dict[str, msgspec.Raw] | msgspec.UnsetType = msgspec.UNSET
+    """Always written, even if it is empty, so that the body of a schedule is the same in every release."""
+    shapes: dict[str, Shape] = {}
+    """The shapes of the arguments that need one."""
+    keywords: list[str] = []
+    is_bound: bool = True
+    """See `Arguments` for these two."""
+
+
+read_body = msgspec.json.Decoder(CallBody).decode
+
+
+def write_body(body: CallBody) -> str:
+    """Encode a message body."""
+    return msgspec.json.encode(body).decode()
+
+
+class Arguments(dict[str, Any]):
+    """Arguments by parameter name. For a function under a decorator, they also record how the call was written."""
+
+    keywords: tuple[str, ...] = ()
+    """The names that were passed as keywords."""
+    is_bound = True
+    """False if the call does not fit the function's own signature, because its decorator adds or removes arguments.
+    Positional arguments are then named "0", "1" and so on.
+    """
+
+
+class UnknownCall(ValueError):
+    """The message names a task or a parameter that this release of the application does not have."""
+
+
+class NoResult(Exception):
+    """The task finished, but its result could not be stored."""
 
 
 class Signature:
@@ -37,63 +75,176 @@ class Signature:
     def __init__(self, function: Callable[..., Any], name: str) -> None:
         self._function, self.name = function, name
         self._signature = _signature(function)
+        self._wrapper: inspect.Signature | None = None
+        """The signature of the outermost decorator, if it differs from the function's."""
+        with suppress(ValueError):
+            if hasattr(function, "__wrapped__"):
+                wrapper = _signature(function, follow_wrapped=False)
+                self._wrapper = None if list(wrapper.parameters) == list(self._signature.parameters) else wrapper
+        self._codecs: dict[str, ValueCodec] = {}
 
-    @cached_property
-    def _types(self) -> dict[str, Any]:
-        """The function's type hints. They are resolved on first use, after all modules have been imported."""
-        try:
-            return get_type_hints(self._function)
-        except NameError as error:
-            raise TypeError(
-                f"cannot resolve the type hints of task {self.name}: {error}. Import them at runtime"
-            ) from error
+    @property
+    def has_parameters(self) -> bool:
+        """Whether the function takes any arguments."""
+        return bool(self._signature.parameters)
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments by parameter name. Raises `TypeError` if they do not match the signature."""
-        return self._signature.bind(*args, **kwargs).arguments
+        if self._wrapper is None:
+            return self._signature.bind(*args, **kwargs).arguments
+        self._wrapper.bind(*args, **kwargs)
+        try:
+            arguments = Arguments(self._signature.bind(*args, **kwargs).arguments)
+        except TypeError:
+            arguments = Arguments({str(position): value for position, value in enumerate(args)} | dict(kwargs))
+            arguments.is_bound = False
+        arguments.keywords = tuple(kwargs)
+        return arguments
+
+    def encode(self, arguments: Mapping[str, Any]) -> CallBody:
+        """Encode a call. Raises `TypeError` if an argument would not arrive intact."""
+        texts: dict[str, msgspec.Raw] = {}
+        body = CallBody(self.name, texts)
+        if isinstance(arguments, Arguments):
+            body.keywords, body.is_bound = list(arguments.keywords), arguments.is_bound
+        for name, value in arguments.items():
+            try:
+                text, shape = self._codec(name, body.is_bound).encode(self._unpacked(name, value, body.is_bound))
+            except (TypeError, UnknownCall) as error:
+                raise TypeError(f"cannot send argument {name} of task {self.name}: {error}") from error
+            texts[name] = msgspec.Raw(text.encode())
+            if shape is not None:
+                body.shapes[name] = shape
+        return body
 
     def body(self, arguments: Mapping[str, Any]) -> str:
-        """Encode a call as a message body. Raises `TypeError` if an argument is not JSON serializable."""
-        return to_json({"task": self.name, "arguments": arguments})
+        """Encode a call as a message body. See `encode`."""
+        return write_body(self.encode(arguments))
 
-    def read(self, arguments: Mapping[str, msgspec.Raw]) -> dict[str, Any]:
+    def read(self, body: CallBody) -> Arguments:
         """Decode the arguments. Raises `ValueError` if one is unknown or has the wrong type."""
-        decoded: dict[str, Any] = {}
-        for name, text in arguments.items():
+        decoded = Arguments()
+        if body.keywords or not body.is_bound:
+            decoded.keywords, decoded.is_bound = tuple(body.keywords), body.is_bound
+        for name, text in (body.arguments or {}).items():
             try:
-                decoded[name] = from_json(text, self._type_of(name))
+                decoded[name] = self._codec(name, body.is_bound).decode(text, body.shapes.get(name))
             except ValueError as error:
-                raise ValueError(f"invalid argument {name} for task {self.name}: {error}") from error
+                kind = UnknownCall if isinstance(error, UnknownCall) else ValueError
+                raise kind(f"invalid argument {name} for task {self.name}: {error}") from error
         return decoded
 
     def call(self, arguments: dict[str, Any]) -> Any:
-        """Call the function."""
+        """Call the function. Under a decorator, each argument is passed by position or keyword as it was enqueued."""
+        keywords = arguments.keywords if isinstance(arguments, Arguments) else ()
+        if isinstance(arguments, Arguments) and not arguments.is_bound:
+            positions = sorted((name for name in arguments if name.isdecimal() and name not in keywords), key=int)
+            named = {name: value for name, value in arguments.items() if name not in positions}
+            return self._function(*(arguments[name] for name in positions), **named)
         bound = inspect.BoundArguments(self._signature, arguments)
-        return self._function(*bound.args, **bound.kwargs)
+        if not keywords:
+            return self._function(*bound.args, **bound.kwargs)
+        args, kwargs = list(bound.args), bound.kwargs
+        for parameter in reversed(list(self._signature.parameters.values())[: len(args)]):
+            if parameter.name not in keywords or parameter.kind is not parameter.POSITIONAL_OR_KEYWORD:
+                break
+            kwargs[parameter.name] = args.pop()
+        return self._function(*args, **kwargs)
 
-    def result_body(self, result: Any) -> str:
-        """Encode a result as JSON. Raises `DeadLetter` if it cannot be stored, because a retry would only repeat the
-        work.
-        """
+    def result_body(self, result: Any, bytes_max: int = NOTE_BYTES_MAX) -> str:
+        """Encode a result as a note. If it cannot be stored intact, the note begins with `NO_RESULT` and says why."""
         try:
-            text = to_json(result)
-            if (size := len(text.encode())) > NOTE_BYTES_MAX:
-                raise ValueError(
-                    f"{size} bytes exceed the limit of {NOTE_BYTES_MAX}: store it elsewhere and return a reference"
-                )
-        except (TypeError, ValueError) as error:
-            raise DeadLetter(f"the task finished, but its result cannot be stored: {error}") from error
-        return text
+            text, shape = self._result_codec.encode(result)
+        except Exception as error:  # Encoding runs the validators of the application's classes.
+            return no_result(str(error))
+        if shape is not None:
+            text = f"{TYPED}[{text},{msgspec.json.encode(shape).decode()}]"
+        return limit_note(text, bytes_max)
 
-    def read_result(self, text: str) -> Any:
-        """Decode a result as the function's return type."""
-        return from_json(text, self._types.get("return", Any))
+    def read_result(self, note: str) -> Any:
+        """Decode the note of `result_body`. Raises `NoResult` if the result could not be stored."""
+        if note.startswith(NO_RESULT):
+            raise NoResult(note.removeprefix(NO_RESULT))
+        if not note.startswith(TYPED):
+            return self._result_codec.decode(note, None)
+        return self._result_codec.decode(*msgspec.json.decode(note[len(TYPED) :], type=tuple[msgspec.Raw, Shape]))
 
-    def _type_of(self, name: str) -> Any:
+    def _unpacked(self, name: str, value: Any, is_bound: bool) -> Any:
+        """Return the tuple of a `*args` parameter as the list that it is decoded as."""
+        is_variadic = (
+            type(value) is tuple and is_bound and self._signature.parameters[name].kind.name == "VAR_POSITIONAL"
+        )
+        return list(value) if is_variadic else value
+
+    def _codec(self, name: str, is_bound: bool) -> ValueCodec:
         parameter = self._signature.parameters.get(name)
+        if not is_bound and (parameter is None or parameter.kind.name.startswith("VAR_")):
+            return self._any_codec
         if parameter is None:
-            raise ValueError("the function has no such parameter")
-        kind = self._types.get(name, Any)
-        if parameter.kind is parameter.VAR_POSITIONAL:
-            return GenericAlias(list, (kind,))
-        return GenericAlias(dict, (str, kind)) if parameter.kind is parameter.VAR_KEYWORD else kind
+            raise UnknownCall("the function has no such parameter")
+        if name not in self._codecs:
+            hint = self._hints[name]
+            if parameter.kind is parameter.VAR_POSITIONAL:
+                hint = GenericAlias(list, (hint,))
+            elif parameter.kind is parameter.VAR_KEYWORD:
+                hint = GenericAlias(dict, (str, hint))
+            # A decorator may shift or convert arguments, so they need not match the function's hints.
+            self._codecs[name] = ValueCodec(hint, self._classes, is_strict=self._wrapper is None)
+        return self._codecs[name]
+
+    @cached_property
+    def _any_codec(self) -> ValueCodec:
+        return ValueCodec(Any, self._classes, is_strict=False)
+
+    @cached_property
+    def _result_codec(self) -> ValueCodec:
+        return ValueCodec(self._hints["return"], self._classes, is_strict=False)
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        """The type hints, resolved on first use, after all modules have been imported. An unknown name gives `Any`."""
+        annotations = {name: parameter.annotation for name, parameter in self._signature.parameters.items()}
+        hints = {}
+        for name, annotation in (annotations | {"return": self._signature.return_annotation}).items():
+            hints[name] = Any
+            if annotation is not inspect.Signature.empty:
+                with suppress(NameError, AttributeError, TypeError, SyntaxError):
+                    holder = SimpleNamespace(__annotations__={name: annotation})
+                    hints[name] = get_type_hints(holder, self._globals)[name]
+        return hints
+
+    @cached_property
+    def _globals(self) -> dict[str, Any]:
+        function = inspect.unwrap(self._function)
+        while isinstance(function, partial):
+            function = inspect.unwrap(function.func)
+        return getattr(function, "__globals__", None) or vars(sys.modules.get(function.__module__, inspect))
+
+    @cached_property
+    def _hinted_classes(self) -> list[type]:
+        return classes_in(self._hints.values())
+
+    def _classes(self) -> dict[str, type]:
+        """Return the classes in the hints by name, and those of their subclasses that every worker has imported."""
+        classes = {}
+        for kind in self._hinted_classes:
+            waiting: list[type] = kind.__subclasses__()
+            while waiting:
+                subclass = waiting.pop()
+                waiting += subclass.__subclasses__()
+                if subclass.__module__ in (kind.__module__, self._globals.get("__name__")):
+                    classes[subclass.__qualname__] = subclass
+        return classes | {kind.__qualname__: kind for kind in self._hinted_classes}
+
+
+def no_result(cause: str) -> str:
+    """Return the note for a result that cannot be stored."""
+    cause = cause[:1000].encode(errors="replace").decode()
+    return f"{NO_RESULT}the task finished, but its result cannot be stored: {cause}"
+
+
+def limit_note(note: str, bytes_max: int = NOTE_BYTES_MAX) -> str:
+    """Return `note`, or the note of `no_result` if it is too large."""
+    if len(note) * 4 <= bytes_max or (size := len(note.encode())) <= bytes_max:
+        return note
+    return no_result(f"{size} bytes exceed the limit of {bytes_max}: store it elsewhere and return a reference")

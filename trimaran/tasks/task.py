@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from functools import update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
@@ -17,6 +18,15 @@ from trimaran.tasks.signature import Signature
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+
+
+class _Previous:
+    def __repr__(self) -> str:
+        return "PREVIOUS"
+
+
+PREVIOUS: Any = _Previous()
+"""In a chain, the argument that stands for the result of the previous step: `resize.bind(PREVIOUS, width=720)`."""
 
 
 class TaskOptions(Options, total=False):
@@ -77,7 +87,7 @@ class Task(Aliased, Generic[P, R, T]):
         The queue is created if it does not exist.
 
         Raises:
-            TypeError: The arguments do not match the function's signature, or are not JSON serializable.
+            TypeError: The arguments do not match the function's signature, or would not arrive intact.
             APIError: The cluster rejected the message, for example because the queue is full.
             Unavailable: No node completed the request in time.
         """
@@ -86,6 +96,10 @@ class Task(Aliased, Generic[P, R, T]):
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
         """The asyncio version of `enqueue`."""
         return await self.using().aenqueue(*args, **kwargs)
+
+    def bind(self, *args: P.args, **kwargs: P.kwargs) -> BoundTask[T]:
+        """Return a call without enqueuing it, for `App.enqueue_batch`, `App.chain` or `App.group`."""
+        return self.using().bind(*args, **kwargs)
 
     def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
         """Return a handle for an existing job, which any process may have enqueued.
@@ -122,3 +136,21 @@ class TaskWithOptions(Generic[P, T]):
         arguments, app = self._task.signature.bind(args, kwargs), self._task.app
         queue, job_id = await app.send(await app.async_client(), self._task, arguments, self._options)
         return self._task.ajob(job_id, queue=queue)
+
+    def bind(self, *args: P.args, **kwargs: P.kwargs) -> BoundTask[T]:
+        """Return a call with these options, without enqueuing it. See `Task.bind`."""
+        return BoundTask(self._task, self._task.signature.bind(args, kwargs), self._options)
+
+
+class BoundTask(Generic[T]):
+    """A call of a task that has not been enqueued, returned by `Task.bind`. It can be used any number of times."""
+
+    def __init__(self, task: Task[Any, Any, T], arguments: dict[str, Any], options: TaskOptions) -> None:
+        self.task, self._arguments, self.options = task, arguments, options
+
+    def copy_arguments(self) -> dict[str, Any]:
+        """Internal: return the arguments in a dictionary that middleware may change."""
+        return copy(self._arguments)
+
+    def __repr__(self) -> str:
+        return f"<call of task {self.task.name}>"

@@ -11,7 +11,9 @@ import msgspec
 from trimaran.client.client import AsyncClient
 from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.signature import CallBody
+from trimaran.tasks.signature import read_body
+from trimaran.tasks.workflows.plan import ARGUMENT, CONTROL_TASK
+from trimaran.tasks.workflows.steps import read_call
 
 
 @dataclass(frozen=True)
@@ -60,13 +62,18 @@ class JobLog:
 
     def _job(self, queue: str, message: dict[str, Any]) -> EnqueuedJob | None:
         try:
-            body = msgspec.json.decode(message["body"], type=CallBody)
+            body = read_body(message["body"])
         except msgspec.DecodeError:  # It is not a task call.
             return None
+        if body.task == CONTROL_TASK:
+            return None
+        arguments: dict[str, Any]
         if self._app is not None and body.task in self._app.tasks:
-            arguments = self._app.tasks[body.task].signature.read(body.arguments)
+            arguments = dict(read_call(self._app, self._app.tasks[body.task], body)[0])
         else:
-            arguments = {name: msgspec.json.decode(text) for name, text in body.arguments.items()}
+            arguments = {
+                name: msgspec.json.decode(text) for name, text in (body.arguments or {}).items() if name != ARGUMENT
+            }
         options = message.get("key", ""), message.get("group", ""), message.get("priority", 0), message["attributes"]
         return EnqueuedJob(body.task, arguments, queue, message["message_id"], *options)
 

@@ -40,7 +40,8 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.limits import HOLD_MS_MAX
 from trimaran.storage.lookup import find_queue, segments_after, state_of
 from trimaran.storage.operations.settle import Claim, Extend
-from trimaran.storage.records import Segment
+from trimaran.storage.records import Chunk, Segment
+from trimaran.tasks.workflows.plan import is_control_group
 
 NAME = "test"
 RENEWED_LEASE_MS = 30_000
@@ -98,11 +99,18 @@ class _Shard(Gateway):
     def is_idle(self, queues: Sequence[str]) -> bool:
         """Whether no message in these queues is ready or leased."""
         self._run_due()
-        return all(state_of(segment) in ("delayed", "dead") for _, _, segment in self._segments(queues))
+        return all(state_of(segment) in ("delayed", "dead") for *_, segment in self._segments(queues))
 
     def next_due_s(self, queues: Sequence[str]) -> float | None:
-        """Return the time until the first delayed message in these queues is due, or None if there is none."""
-        times = [segment.due_ms for _, _, segment in self._segments(queues) if state_of(segment) == "delayed"]
+        """Return the time until the first delayed message in these queues is due, or None if there is none.
+
+        The waiting messages of a workflow's group do not count, because a failed member keeps them waiting.
+        """
+        times = [
+            segment.due_ms
+            for _, _, chunk, segment in self._segments(queues)
+            if state_of(segment) == "delayed" and not (chunk.extras and is_control_group(chunk.extras.group))
+        ]
         return max(1, min(times) - self._replica.clock.now_ms()) / 1000 if times else None
 
     def _expiring(self, queues: Sequence[str], duration_ms: int) -> list[tuple[str, Claim]]:
@@ -110,14 +118,14 @@ class _Shard(Gateway):
         end_ms = self._replica.clock.now_ms() + min(duration_ms, HOLD_MS_MAX - RENEWED_LEASE_MS) + RENEWED_LEASE_MS // 2
         return [
             (name, Claim(segment.token, chunk_id + segment.first, segment.count))
-            for name, chunk_id, segment in self._segments(queues)
+            for name, chunk_id, _, segment in self._segments(queues)
             if segment.token > 0 and segment.due_ms < end_ms
         ]
 
-    def _segments(self, queues: Sequence[str]) -> Iterator[tuple[str, int, Segment]]:
+    def _segments(self, queues: Sequence[str]) -> Iterator[tuple[str, int, Chunk, Segment]]:
         for name in queues:
             if (queue := find_queue(self._store, name)) is not None:
-                yield from ((name, chunk_id, segment) for chunk_id, _, segment in segments_after(self._store, queue, 0))
+                yield from ((name, *found) for found in segments_after(self._store, queue, 0))
 
     def _run_due(self) -> None:
         self._tick()

@@ -15,6 +15,7 @@ from trimaran.client.errors import DeadLetter
 from trimaran.client.messages import describe_error
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.runtime.threads import Threads
+from trimaran.tasks.workflows.plan import CONTROL_TASK
 
 LEVELS = {
     "done": logging.INFO,
@@ -32,6 +33,8 @@ log = logging.getLogger("trimaran.tasks")
 def log_attempt(execution: Execution, duration_s: float) -> None:
     """Log an attempt. Its fields are also attributes of the record, for structured logging."""
     level = LEVELS.get(execution.outcome, logging.INFO)
+    if execution.name == CONTROL_TASK and level == logging.INFO:
+        level = logging.DEBUG
     if not log.isEnabledFor(level):
         return
     message, error = execution.message, execution.error

@@ -1,0 +1,313 @@
+"""An argument or a result arrives intact, or the call that sends it raises. Also under decorators."""
+
+import enum
+import functools
+import math
+import uuid
+from collections import OrderedDict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from trimaran.tasks import App, TaskFailed
+from trimaran.tasks.signature import Signature, read_body
+from trimaran.testing import InMemoryCluster
+
+T = TypeVar("T")
+NOON, ID = datetime(2030, 1, 1, 12, tzinfo=UTC), uuid.UUID(int=7)
+
+
+@dataclass
+class Mail:
+    to: str
+
+
+@dataclass
+class HtmlMail(Mail):
+    html: str
+
+
+@dataclass(frozen=True)
+class Sms:
+    number: str
+
+
+@dataclass
+class Envelope:
+    content: Mail | Sms
+    extra: dict = field(default_factory=dict, compare=False)
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self):
+        self.cents *= 100
+
+
+@dataclass
+class Box(Generic[T]):
+    item: T
+
+
+class Point(NamedTuple):
+    x: int
+    when: date
+
+
+class Movie(TypedDict):
+    year: int
+
+
+class Ping(msgspec.Struct, rename="camel"):
+    sent_at: datetime
+
+
+class Colour(enum.Enum):
+    RED = 1
+
+
+class Size(enum.StrEnum):
+    LARGE = "l"
+
+
+class Note(pydantic.BaseModel):
+    text: str
+
+
+class LongNote(Note):
+    more: str
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+class Renamed(pydantic.BaseModel):
+    user_id: int = pydantic.Field(0, serialization_alias="userId")
+    value_: str = pydantic.Field("", alias="value")
+
+
+class Loose(pydantic.BaseModel):
+    data: dict[str, Any]
+
+
+class Computed(pydantic.BaseModel, extra="forbid"):
+    width: int
+
+    @pydantic.computed_field
+    def area(self) -> int:
+        return self.width**2
+
+
+def signature_for(hint):
+    def echo(value): ...
+
+    echo.__annotations__ = {"value": hint, "return": hint}
+    return Signature(echo, "echo")
+
+
+def as_argument(hint, value):
+    body = signature_for(hint).body({"value": value})
+    return signature_for(hint).read(read_body(body))["value"]
+
+
+def as_result(hint, value):
+    return signature_for(hint).read_result(signature_for(hint).result_body(value))
+
+
+INTACT = [
+    (Any, b"%PDF"),
+    (Any, [(1, 2), (3, 4), {5}, frozenset({(6, ID)})]),
+    (Any, {1: "a", "2": "b", 2.5: NOON, ID: timedelta(days=1)}),
+    (Any, {"typed result: ": ["tuple", ["json"]], "$workflow": None}),
+    (Any, "no result: a user's text"),
+    (object, (1, bytearray(b"a"))),
+    (dict, {"price": Decimal("9.90")}),
+    (dict[str, Any] | None, {"at": NOON}),
+    (float | None, math.nan),
+    (list[float], [1.5, math.inf, -math.inf]),
+    (str, b"abc"),
+    (bytes, "YWJj"),
+    (float, 2**60 + 1),
+    (date, NOON),
+    (str | uuid.UUID, "a"),
+    (str | uuid.UUID, ID),
+    (Iterable[int], [1]),
+    ("Fraction | int", 1),
+    (int, 2**80),
+    (dict[int, set[bytes]], {1: {b"a"}}),
+    (Mail, HtmlMail("ann", "<p>")),
+    (list[Mail | Sms], [Sms("1"), Mail("ann")]),
+    (Envelope, Envelope(Sms("1"), {"id": ID})),
+    (Price, Price(3)),
+    (Box[Any], Box((1, 2))),
+    (Box[date], Box(date(2030, 1, 1))),
+    (Point, Point(1, date(2030, 1, 1))),
+    (Point | Colour | Ping, Ping(NOON)),
+    (Point | Colour | Ping, Colour.RED),
+    (Movie, {"year": 1, "title": "undeclared"}),
+    (Login | Note, Note(text="x")),
+    (Note | None, LongNote(text="x", more="y")),
+    (Renamed, Renamed(user_id=7, value="a")),
+    (Computed, Computed(width=2)),
+]
+
+
+@pytest.mark.parametrize("send", [as_argument, as_result])
+@pytest.mark.parametrize(("hint", "value"), INTACT, ids=range(len(INTACT)))
+def test_value_arrives_intact(hint, value, send):
+    assert repr(send(hint, value)) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "received"),
+    [
+        (list[int], (1, 2), [1, 2]),
+        (Sequence[int], (1, 2), [1, 2]),
+        (set[int], [1, 1], {1}),
+        (list[str] | None, [ID], [str(ID)]),
+        (Mail, {"to": "ann"}, Mail("ann")),
+        (Note, {"text": "x", "ignored": 1}, Note(text="x")),
+        (dict, Mail("ann"), {"to": "ann"}),
+        (date, "2030-01-01", date(2030, 1, 1)),
+        (Any, OrderedDict(size=Size.LARGE), {"size": "l"}),
+        (datetime, datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("UTC")), NOON),
+    ],
+)
+def test_value_is_converted_as_its_hint_asks(hint, value, received):
+    assert repr(as_argument(hint, value)) == repr(received)
+
+
+def cyclic():
+    value = []
+    value.append(value)
+    return value
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "message"),
+    [
+        (int, "7", "Expected `int`, got `str`"),
+        (int, None, "does not match the type hint"),
+        (Any, Mail("ann"), "class Mail: name it in the type hint"),
+        ("Unimported", Note(text="x"), "import it at runtime"),
+        (Any, [Colour.RED], "class Colour"),
+        (Path, Path("a"), "not JSON serializable"),
+        (Login, Login(password="sesame"), r"SecretStr at \.password would arrive changed"),
+        (Loose, Loose(data={"at": NOON}), r"datetime at \.data\['at'\] would arrive as str"),
+        (Mail, dataclass(type("Elsewhere", (Mail,), {"__module__": "json"}))("ann"), "class Elsewhere"),
+        (Any, {1: "a", "1": "b"}, "two keys"),
+        (Any, cyclic(), "contains itself"),
+    ],
+    ids=range(11),
+)
+def test_value_that_would_change_raises(hint, value, message):
+    with pytest.raises(TypeError, match=f"argument value of task echo: .*{message}") as raised:
+        as_argument(hint, value)
+    assert "sesame" not in str(raised.value)
+
+
+SCALARS = st.none() | st.booleans() | st.integers() | st.text() | st.binary() | st.uuids() | st.dates()
+VALUES = st.recursive(
+    SCALARS
+    | st.floats()
+    | st.decimals()
+    | st.datetimes().map(lambda each: each.replace(fold=0))
+    | st.timedeltas()
+    | st.frozensets(st.binary(), max_size=1),
+    lambda inner: st.lists(inner) | st.tuples(inner, inner) | st.dictionaries(st.text("ab") | st.integers(), inner),
+    max_leaves=6,
+)
+
+
+@settings(max_examples=100, deadline=None, derandomize=True)
+@given(VALUES)
+def test_unannotated_value_arrives_intact(value):
+    assert repr(as_argument(Any, value)) == repr(value)
+
+
+def test_plain_call_keeps_the_format_of_earlier_releases():
+    def ship(mail: Mail, *boxes: int, note=None): ...
+
+    signature = Signature(ship, "ship")
+    body = '{"task":"ship","arguments":{"mail":{"to":"ann"},"boxes":[1,2],"note":{"a":[1.5]}}}'
+    assert signature.body(signature.bind((Mail("ann"), 1, 2), {"note": {"a": [1.5]}})) == body
+    assert signature.read(read_body(body)) == {"mail": Mail("ann"), "boxes": [1, 2], "note": {"a": [1.5]}}
+    assert (signature.body({}), signature.result_body([1])) == ('{"task":"ship","arguments":{}}', "[1]")
+
+
+@pytest.mark.parametrize(
+    "shape", ['["class","Popen"]', '["dataclass","Mail",7]', '"exec"', '["dict",["nope"],["json"]]', "[]"]
+)
+def test_unknown_shape_in_a_message_is_an_invalid_argument(shape):
+    body = read_body(f'{{"task":"echo","arguments":{{"value":{{"to":"x"}}}},"shapes":{{"value":{shape}}}}}')
+    with pytest.raises(ValueError, match="invalid argument value"):
+        signature_for(Mail).read(body)
+
+
+def wrapped_by(call):
+    def decorate(function):
+        return functools.wraps(function)(lambda *args, **kwargs: call(function, args, kwargs))
+
+    return decorate
+
+
+async def test_decorated_task_runs_as_if_it_were_called():
+    app = App()
+
+    @app.task
+    @wrapped_by(lambda function, args, kwargs: function(*args, **kwargs))
+    async def coroutine(day: date) -> date:
+        return day
+
+    @app.task
+    @wrapped_by(lambda function, args, kwargs: function("database", *args, **kwargs))
+    def injected(database: str, mail: Mail, copies: int = 1):
+        return database, mail, copies
+
+    @app.task
+    @wrapped_by(lambda function, args, kwargs: (len(args), sorted(kwargs)))
+    def observed(first, second=0, third=0): ...
+
+    @app.task
+    @wrapped_by(lambda function, args, kwargs: kwargs.pop("tenant") + function(*args, **kwargs))
+    def consumed(text: str) -> str:
+        return text
+
+    mail = Mail("ann")
+    async with InMemoryCluster(app):
+        assert await (await coroutine.aenqueue(NOON.date())).result(timeout=10) == NOON.date()
+        for task, args, kwargs in (
+            (injected, (mail,), {}),
+            (injected, (mail, 2), {}),
+            (injected, (), {"mail": mail}),
+            (injected, (mail,), {"copies": 3}),
+            (observed, (1,), {"second": 2}),
+            (observed, (), {"first": 1, "third": 3}),
+            (observed, (1, 2), {}),
+            (consumed, ("b",), {"tenant": "a"}),
+        ):
+            assert await (await task.aenqueue(*args, **kwargs)).result(timeout=10) == task(*args, **kwargs)
+
+
+async def test_result_that_would_change_leaves_the_job_succeeded(caplog):
+    app = App()
+    task = app.task(name="unannotated")(lambda: Mail("ann"))
+    async with InMemoryCluster(app):
+        job = await task.aenqueue()
+        with pytest.raises(TaskFailed, match="finished, but its result cannot be stored: .*name it in the type hint"):
+            await job.result(timeout=10)
+        assert await job.status() == "succeeded"
+    assert "cannot be stored" in caplog.text

@@ -1,0 +1,271 @@
+"""Chains and groups: results, nesting, failures, and exactly one enqueue of each step whatever request fails."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from contextlib import suppress
+from datetime import date
+from types import SimpleNamespace
+
+import pytest
+
+from tests.processes.nodes import eventually
+from trimaran import Conflict, TooLarge, Unavailable
+from trimaran.client.nodes import Nodes
+from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
+from trimaran.tasks.signature import read_body
+from trimaran.tasks.workflows import builder
+from trimaran.testing import InMemoryCluster
+
+
+def shop(**settings):
+    """Return an application with a few tasks. `runs` lists every run, and `broken` the values that fail."""
+    app, runs, broken = App(queues={"tasks": settings}), [], set()
+
+    @app.task
+    async def same(value):
+        runs.append(("same", current_task().id))
+        if isinstance(value, int) and value in broken:
+            raise DeadLetter(f"{value} is broken")
+        return value
+
+    @app.task(queue="maths")
+    async def add(one: int, other: int) -> int:
+        runs.append(("add", current_task().id))
+        return one + other
+
+    @app.task
+    def total(numbers: list[int]) -> int:
+        runs.append(("total", current_task().id))
+        return sum(numbers)
+
+    @app.task
+    async def text(size: int) -> str:
+        return "x" * size
+
+    return app, SimpleNamespace(same=same, add=add, total=total, text=text, runs=runs, broken=broken)
+
+
+async def assert_cleans_up(client):
+    for _ in range(3):
+        await client.advance_time(24 * 3600)
+        await client.run_until_idle()
+    assert [await client.queue(name).peek() for name in ("tasks", "maths")] == [[], []]
+
+
+def test_chain_passes_each_result_to_the_next_step():
+    app, t = shop()
+
+    @app.task
+    def day(number: int) -> date:
+        return date(2030, 1, number)
+
+    with InMemoryCluster(app) as client:
+        last = t.same.using(delay=3600, attributes={"raw": b"\xff"}).bind(PREVIOUS)
+        job = app.chain(t.text.bind(1), t.add.bind(1, 2), t.add.bind(10, other=PREVIOUS), day).then(last).enqueue()
+        client.run_until_idle()
+        assert job.status() == "running"
+        with pytest.raises(TimeoutError):
+            job.result(timeout=0)
+        client.advance_time(3600)
+        assert job.result(timeout=20) == app.workflow(job.id).result(timeout=0) == date(2030, 1, 13)
+        assert job.status() == "succeeded"
+        (last_job,) = client.enqueued(t.same)
+        assert (last_job.arguments, last_job.attributes) == ({"value": date(2030, 1, 13)}, {"raw": b"\xff"})
+
+
+@pytest.mark.parametrize("size", [0, 1, 10, pytest.param(1000, marks=pytest.mark.extended)])
+async def test_group_calls_back_once_with_the_results_in_order(size, monkeypatch):
+    if size < 1000:
+        monkeypatch.setattr(builder, "BRANCHES_MAX", 3)
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        group = app.group(t.add.bind(number, 0) for number in range(size))
+        job = await group.then(t.same).aenqueue()
+        assert await job.result(timeout=200) == list(range(size))
+        assert Counter(name for name, _ in t.runs) == Counter(add=size, same=1)
+        assert await (await group.aenqueue()).result(timeout=200) == list(range(size))
+        await assert_cleans_up(client)
+
+
+async def test_workflows_nest():
+    app, t = shop()
+    inner = app.group([t.add.bind(PREVIOUS, 1), t.add.bind(PREVIOUS, 2)]).then(t.total)
+    both = app.group([app.chain(t.total, t.same), t.same, app.chain(app.group([]), app.group([]))])
+    workflow = app.chain(t.same.bind(5), app.group([t.same, app.chain(t.add.bind(PREVIOUS, 5), inner)]), both)
+    async with InMemoryCluster(app) as client:
+        assert await (await workflow.aenqueue()).result(timeout=20) == [28, [5, 23], []]
+        await assert_cleans_up(client)
+
+
+@pytest.mark.parametrize("dead_letter_queue", [None, "dead"])
+async def test_group_waits_for_a_dead_member_until_it_is_redriven(dead_letter_queue):
+    app, t = shop(dead_letter_queue=dead_letter_queue)
+    t.broken.add(2)
+    async with InMemoryCluster(app) as client:
+        await client.queue("dead").create()
+        members = [t.same.bind(1), app.chain(t.same.bind(2), t.same), t.same.bind(3)]
+        job = await app.group(members).then(t.total).aenqueue()
+        with pytest.raises(TaskFailed, match=r"job \d+ of tasks: 2 is broken"):
+            await job.result(timeout=20)
+        await client.run_until_idle(delayed=True)
+        assert await job.status() == "failed"
+        for _ in range(3):  # Longer than results are stored.
+            await client.advance_time(2 * 24 * 3600)
+            await client.run_until_idle()
+        assert await client.enqueued(t.total) == []
+        t.broken.clear()
+        assert await client.queue(dead_letter_queue or "tasks").redrive() == 1
+        assert await app.aworkflow(job.id).result(timeout=20) == 6
+        await assert_cleans_up(client)
+        assert await job.status() == "unknown"
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"fifo": True}, {"dedup_window": 60, "dedup_by": "content"}, {"concurrency_max": 1, "history": 3600}],
+    ids=lambda settings: next(iter(settings)),
+)
+async def test_group_completes_in_a_queue_with_special_settings(settings):
+    app, t = shop(**settings)
+    one = t.same.using(group="a").bind(1)
+    async with InMemoryCluster(app) as client:
+        job = await app.group([one, one, one]).then(t.total.using(group="a").bind(PREVIOUS)).aenqueue()
+        assert await job.result(timeout=20) == 3
+        await assert_cleans_up(client)
+
+
+async def test_large_results_are_passed_on_or_end_the_workflow_once():
+    app, t = shop()
+    length = app.task(name="length")(lambda value: len(value))
+    large = app.group([t.text.bind(400_000)] * 3)
+    async with InMemoryCluster(app) as client:
+        assert await (await app.chain(t.text.bind(500_000), length).aenqueue()).result(timeout=20) == 500_000
+        assert await (await large.then(t.same.bind("unused")).aenqueue()).result(timeout=20) == "unused"
+        for workflow, status, reason in (
+            (app.chain(t.text.bind(2_000_000), length), "failed", "cannot continue: .*exceed the limit"),
+            (large.then(length), "failed", "cannot continue, because its next message was rejected"),
+            (large, "succeeded", "its result cannot be stored"),
+            (app.group([t.text.bind(30_000)] * 3), "succeeded", "its result cannot be stored"),
+        ):
+            job = await workflow.aenqueue()
+            with pytest.raises(TaskFailed, match=reason):
+                await job.result(timeout=20)
+            assert await job.status() == status
+        assert (await client.queue("tasks").info())["dead"] == 2
+
+
+async def test_cancel_removes_every_message_of_a_workflow():
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        job = await app.group([t.same.bind(1), t.add.using(delay=60).bind(1, 1)]).then(t.total).aenqueue()
+        await client.run_until_idle()
+        await job.cancel()
+        assert await job.status() == "cancelled"
+        await assert_cleans_up(client)
+    assert [name for name, _ in t.runs] == ["same"]
+
+
+def test_invalid_workflow_raises_and_enqueues_nothing():
+    app, t = shop()
+    with InMemoryCluster(app, worker=False) as client:
+        for build, error, message in (
+            (app.chain, ValueError, "at least one step"),
+            (lambda: app.chain(t.same), TypeError, "first step"),
+            (lambda: app.chain([t.same]), TypeError, "a step is a task"),
+            (lambda: app.chain(t.same.bind(1), t.add), TypeError, "other"),
+            (lambda: app.chain(t.same.bind(1), t.add.bind(PREVIOUS, "2")), TypeError, "argument other"),
+            (lambda: app.chain(t.same.using(key="a", unique=True).bind(1)), TypeError, "option key"),
+            (lambda: app.chain(t.same.bind(1), t.same.using(dealy=1).bind(1)), TypeError, "option dealy"),
+            (lambda: app.group([t.same.bind("x" * 600_000)] * 2), TooLarge, None),
+            (lambda: app.workflow("7"), ValueError, "not the id of a workflow"),
+        ):
+            with pytest.raises(error, match=message):
+                build().enqueue()
+        assert client.queue("tasks").peek() == []
+
+
+async def test_step_is_not_a_valid_call_for_a_worker_without_workflows():
+    app, t = shop()
+    async with InMemoryCluster(app, worker=False) as client:
+        await app.chain(t.same.bind(1), t.same).aenqueue()
+        (message,) = await client.queue("tasks").peek()
+    with pytest.raises(ValueError, match="no such parameter"):
+        t.same.signature.read(read_body(message["body"]))
+
+
+async def run_with_faults(monkeypatch, choose_fault):
+    """Run a workflow, and let `choose_fault(number)` disturb each of the workers' transactions.
+
+    Returns the number of transactions. Every step must have had one message, and nothing may be left behind.
+    """
+    app, t = shop(attempts_max=0)
+    app.queues["maths"] = {"attempts_max": 0}
+    members = [t.add.bind(PREVIOUS, 1), app.chain(t.same, t.add.bind(PREVIOUS, 2))]
+    workflow = app.chain(t.same.bind(1), app.group(members), t.total, t.same)
+    request, count, stalled = Nodes.request, 0, []
+
+    async def faulty(nodes, method, path, document=None, **options):
+        nonlocal count
+        if path != "/v1/transactions" or not document["acks"]:
+            return await request(nodes, method, path, document, **options)
+        count += 1
+        match choose_fault(count):
+            case "worker dies before":
+                pass
+            case "worker dies after":
+                await request(nodes, method, path, document, **options)
+            case "worker stalls":  # Its transaction arrives after the message was given to another worker.
+                stalled.append(document)
+            case _:
+                return await request(nodes, method, path, document, **options)
+        raise Unavailable("injected", "unknown")
+
+    async with InMemoryCluster(app) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(Nodes, "request", faulty)
+            job = await workflow.aenqueue()
+            while await job.status() == "running":
+                await eventually_stuck(client)
+                await client.node.shard.advance_time(60, renewed=())  # The leases of the dead workers expire.
+                while stalled:
+                    with suppress(Conflict):
+                        await request(client.nodes, "POST", "/v1/transactions", stalled.pop())
+        assert await job.result(timeout=0) == 5
+        await assert_cleans_up(client)
+    assert Counter(name for name, _ in set(t.runs)) == Counter(same=3, add=2, total=1)
+    return count
+
+
+async def eventually_stuck(client):
+    """Wait until the worker has nothing to do, apart from the messages whose leases a fault has abandoned."""
+
+    async def is_stuck():
+        queues = (await client.request("GET", "/v1/queues"))["queues"]
+        return not any(queue["ready"] for queue in queues) and not client._harness._running.worker.has_running_tasks
+
+    await eventually(is_stuck, "the worker is idle")
+
+
+FAULTS = ["worker dies before", "worker dies after", "worker stalls"]
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_each_step_is_enqueued_once_if_every_transition_fails_once(fault, monkeypatch):
+    count = await run_with_faults(monkeypatch, lambda number: fault if number % 2 or "after" in fault else None)
+    assert count >= 8
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("position", range(1, 9))
+async def test_each_step_is_enqueued_once_if_one_transition_fails(fault, position, monkeypatch):
+    assert await run_with_faults(monkeypatch, lambda number: fault if number == position else None) >= position
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", range(10))
+async def test_each_step_is_enqueued_once_under_random_faults(seed, monkeypatch):
+    rng = random.Random(seed)
+    assert await run_with_faults(monkeypatch, lambda number: rng.choice([*FAULTS, None])) >= 8

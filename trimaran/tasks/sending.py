@@ -1,0 +1,162 @@
+"""Enqueuing: one call, or several messages in one transaction."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
+
+from trimaran.client.base_client import BaseClient
+from trimaran.client.client import AsyncClient
+from trimaran.client.errors import NotFound, Unavailable
+from trimaran.client.options import Options, encode_options
+from trimaran.client.queues import AsyncQueue
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.signature import CallBody, write_body
+from trimaran.tasks.task import BoundTask, Task, TaskOptions
+
+T = TypeVar("T")
+BATCH_CALLS_MAX = 1000
+"""The most messages that a transaction can send."""
+TRACE_ATTRIBUTES = ("traceparent", "tracestate")
+
+
+class Producer(Protocol):
+    """The part of `App` that enqueuing needs."""
+
+    enqueue_timeout_s: float | None
+
+    def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+        """Call `handler` through the middleware chain."""
+
+    async def create_queue(self, queue: AsyncQueue[Any]) -> None:
+        """Create a task queue."""
+
+
+class Outgoing(NamedTuple):
+    """A message in the format of the HTTP API, and its queue."""
+
+    queue: str
+    message: dict[str, Any]
+
+
+class EncodedCall(NamedTuple):
+    """A call that has passed the middleware. `options` are in the format of the HTTP API."""
+
+    queue: str
+    body: CallBody
+    options: dict[str, Any]
+
+
+async def send_call(
+    app: Producer, client: AsyncClient, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions
+) -> tuple[str, int]:
+    """Enqueue a call, creating the queue if necessary. Returns the queue name and the message id."""
+    call = Call(task, arguments, dict(options.get("attributes", {})))
+    queue = client.queue(options.get("queue", task.queue), str)
+
+    async def send() -> int:
+        body, idempotency_key = task.signature.body(call.arguments), options.get("idempotency_key")
+        message_options = _message_options(options, call)
+        try:
+            return await queue.send(body, idempotency_key=idempotency_key, **message_options)
+        except NotFound:
+            await app.create_queue(queue)
+            return await queue.send(body, idempotency_key=idempotency_key, **message_options)
+
+    return queue.name, await app.apply_middleware(call, lambda: within_timeout(app, send()))
+
+
+async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str, Any]) -> EncodedCall:
+    """Pass a call through the middleware, and return it encoded instead of sending it."""
+    task, options = bound.task, bound.options
+    if task.app is not cast(Any, app):
+        raise ValueError(f"task {task.name} belongs to another App")
+    if unknown := options.keys() - Options.__annotations__.keys() - {"queue"}:
+        raise TypeError(f"a call in a batch or a workflow cannot have the option {min(unknown)}")
+    call = Call(task, arguments, dict(options.get("attributes", {})))
+    encoded: list[EncodedCall] = []
+
+    async def encode() -> None:
+        body, message_options = task.signature.encode(call.arguments), encode_options(_message_options(options, call))
+        encoded.append(EncodedCall(options.get("queue", task.queue), body, message_options))
+
+    await app.apply_middleware(call, encode)
+    if not encoded:
+        raise RuntimeError(f"middleware skipped call_next() for task {task.name}, so nothing was enqueued")
+    return encoded[-1]
+
+
+async def send_batch(
+    app: Producer, client: AsyncClient, calls: Sequence[BoundTask[Any]], idempotency_key: str | None
+) -> list[tuple[str, int]]:
+    """Enqueue calls atomically. Returns the queue name and the message id of each."""
+    if len(calls) > BATCH_CALLS_MAX:
+        raise ValueError(f"a batch has at most {BATCH_CALLS_MAX} calls, not {len(calls)}: split it")
+    messages, trace = [], {}
+    for bound in calls:
+        if not isinstance(bound, BoundTask):
+            raise TypeError(f"a batch consists of calls such as task.bind(7), not {bound!r:.100}")
+        queue, body, options = await encode_call(app, bound, bound.copy_arguments())
+        if idempotency_key is not None:
+            # A retry has other spans, but must have an identical body. The node copies these headers to the messages.
+            attributes = options.get("attributes", {})
+            trace = {name: str(attributes.pop(name)) for name in TRACE_ATTRIBUTES if name in attributes}
+        messages.append(Outgoing(queue, options | {"body": write_body(body)}))
+    if not messages:
+        return []
+    ids = await within_timeout(app, transact(app, client, messages, idempotency_key=idempotency_key, trace=trace))
+    return [(queue, message_id) for (queue, _), message_id in zip(messages, ids, strict=True)]
+
+
+async def transact(
+    app: Producer,
+    client: BaseClient,
+    messages: Sequence[Outgoing],
+    *,
+    acks: Sequence[dict[str, Any]] = (),
+    idempotency_key: str | None = None,
+    trace: dict[str, str] | None = None,
+) -> list[int]:
+    """Ack and send in one transaction, creating queues if necessary. Returns the ids of the messages, in order."""
+    by_queue: dict[str, list[dict[str, Any]]] = defaultdict(list)
+    for queue, message in messages:
+        by_queue[queue].append(message)
+    steps = {"acks": list(acks), "sends": [{"queue": queue, "messages": each} for queue, each in by_queue.items()]}
+
+    async def commit() -> list[int]:
+        response = await client.nodes.request(
+            "POST", "/v1/transactions", steps, idempotency_key=idempotency_key, trace=trace
+        )
+        sent = {each["queue"]: iter(each["messages"]) for each in response.document["sends"]}
+        return [next(sent[queue])["message_id"] for queue, _ in messages]
+
+    try:
+        return await commit()
+    except NotFound:
+        for queue in by_queue:
+            await app.create_queue(AsyncQueue(client, queue, str))
+        return await commit()
+
+
+def within_timeout(app: Producer, request: Awaitable[T]) -> Awaitable[T]:
+    """Make `request` raise `Unavailable` if it takes longer than the application's `enqueue_timeout`."""
+    return request if app.enqueue_timeout_s is None else _limited(request, app.enqueue_timeout_s)
+
+
+async def _limited(request: Awaitable[T], timeout_s: float) -> T:
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await request
+    except TimeoutError:
+        raise Unavailable(
+            f"the cluster did not confirm the job within enqueue_timeout ({timeout_s:g} s). The job may still be "
+            "enqueued: to retry safely, enqueue with an idempotency_key.",
+            "unknown",
+        ) from None
+
+
+def _message_options(options: TaskOptions, call: Call) -> Options:
+    given = {name: value for name, value in options.items() if name not in ("queue", "idempotency_key", "attributes")}
+    return cast(Options, given | {"attributes": call.attributes} if call.attributes else given)

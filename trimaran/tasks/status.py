@@ -1,0 +1,95 @@
+"""Derives a job's status from the state of its message, following the message through a dead-letter queue."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Literal, NamedTuple
+from urllib.parse import quote, urlencode
+
+from trimaran.client.base_client import BaseClient
+from trimaran.client.client import RETRY_TIMEOUT_S
+from trimaran.client.errors import NotFound, TaskFailed, Unavailable
+from trimaran.client.leases import now_s
+from trimaran.client.options import Duration, milliseconds
+from trimaran.client.subscription import WAIT_S
+
+Status = Literal["ready", "delayed", "running", "succeeded", "failed", "cancelled", "expired", "unknown"]
+PENDING = ("ready", "delayed", "running")
+OUTAGE_POLL_S = 0.2
+FORGOTTEN = "its outcome is no longer stored: increase the queue's history setting"
+_STATES: dict[str, Status] = {"ready": "ready", "delayed": "delayed", "leased": "running", "dead": "failed"}
+_FINAL_STATES: dict[str, Status] = {
+    "acked": "succeeded",
+    "cancelled": "cancelled",
+    "purged": "cancelled",
+    "dropped": "cancelled",
+    "expired": "expired",
+    "moved": "failed",
+}
+
+
+class JobState(NamedTuple):
+    """A job's status, the current place of its message, and the message's note."""
+
+    status: Status
+    queue: str
+    id: int
+    note: str | None = None
+    reason: str = ""
+
+    def result_note(self, name: str) -> str:
+        """Return the note of a job that has ended. Raises `TaskFailed` if it has no result."""
+        if self.status != "succeeded":
+            raise TaskFailed(name, self.reason)
+        if self.note is None:
+            raise TaskFailed(
+                name, "the task finished, but its result is no longer stored: increase the queue's history setting"
+            )
+        return self.note
+
+
+async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float = 0) -> JobState:
+    """Return the state of the job with this id or key, after waiting up to `wait_s` for it to end.
+
+    Raises `NotFound` if the cluster has no record of it.
+    """
+    query = urlencode({"key" if isinstance(job, str) else "message_id": job, "wait_ms": round(1000 * wait_s)})
+    found = (await client.nodes.request("GET", f"/v1/queues/{quote(queue, safe='')}/await?{query}")).document
+    job_id, note = found["message_id"], found.get("note")
+    if found["state"] != "gone":
+        return JobState(_STATES[found["state"]], queue, job_id, note, found.get("reason", ""))
+    fate = found["fate"]
+    if fate.get("queue") == queue and fate["message_id"] != job_id:  # It was redriven.
+        return await observe(client, queue, fate["message_id"], wait_s)
+    if fate.get("state") == "acked":  # A worker may have finished it in the other queue, for example by a late ack.
+        with suppress(NotFound):
+            if (later := await observe(client, fate["queue"], fate["message_id"])).note is not None:
+                return later
+    status = _FINAL_STATES.get(fate["event"], "unknown")
+    reason = fate.get("reason") or (FORGOTTEN if status == "unknown" else f"the job was {fate['event']}")
+    return JobState(status, queue, job_id, note if status == "succeeded" else None, reason)
+
+
+async def wait_until_ended(poll: Callable[[float], Awaitable[JobState]], timeout: Duration | None) -> JobState:
+    """Call `poll` with a time to wait, until it returns a job that has ended. Raises `TimeoutError` after `timeout`.
+
+    It outlasts an outage for as long as a client normally does, even if the application's client gives up sooner.
+    """
+    until_s = math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
+    answered_s = now_s()
+    while True:
+        try:
+            state = await poll(max(0.0, min(until_s - now_s(), WAIT_S)))
+        except Unavailable:
+            if now_s() >= min(until_s, answered_s + RETRY_TIMEOUT_S):
+                raise
+            await asyncio.sleep(OUTAGE_POLL_S)
+            continue
+        answered_s = now_s()
+        if state.status not in PENDING:
+            return state
+        if answered_s >= until_s:
+            raise TimeoutError(f"job {state.id} of {state.queue} is still {state.status}")

@@ -1,0 +1,113 @@
+"""`ValueCodec`, which encodes the values of one parameter or result, and checks that they decode unchanged."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import Any
+
+import msgspec
+from msgspec import inspect as types
+
+from trimaran.client.codec import from_json, to_json
+from trimaran.tasks.values.changes import find_change
+from trimaran.tasks.values.records import classes_in, is_model
+from trimaran.tasks.values.shapes import PLAIN, Shape, describe, restore
+
+_EXACT = frozenset({str, int, bool, type(None)})
+"""The types whose values JSON always preserves."""
+_read_plain = msgspec.json.Decoder().decode
+
+
+class _UnsupportedHint(Exception):
+    """msgspec cannot decode JSON as the type hint, which says nothing about the value."""
+
+
+class ValueCodec:
+    """Encodes values as JSON, which the type hint decodes. A value that the hint would change also gets a shape.
+
+    Args:
+        hint: The type hint, or `Any`.
+        classes: Returns the classes that shapes may name.
+        is_strict: Whether to reject a plain JSON value that contradicts the hint. Otherwise it arrives as it is.
+    """
+
+    def __init__(self, hint: Any, classes: Callable[[], Mapping[str, type]], *, is_strict: bool) -> None:
+        self._hint, self._classes, self._is_strict = Any if hint is object else hint, classes, is_strict
+        self._exact = _EXACT if self._hint is Any else {kind for kind in _EXACT if kind is hint}
+
+    def encode(self, value: Any) -> tuple[str, Shape | None]:
+        """Return the JSON text, and the shape if one is needed. Raises `TypeError` if the value would change."""
+        if type(value) in self._exact:
+            return to_json(value), None
+        try:
+            return self._encode_checked(value)
+        except RecursionError:
+            raise TypeError("it contains itself, or is nested too deeply") from None
+
+    def decode(self, text: str | msgspec.Raw, shape: Shape | None) -> Any:
+        """Decode a value. Raises `ValueError` if it does not match the hint or the shape."""
+        try:
+            return self._by_hint(text) if shape is None else restore(_read_plain(text), shape, self._classes())
+        except (_UnsupportedHint, TypeError, AttributeError, LookupError) as error:
+            raise ValueError(str(error)) from error
+
+    def _encode_checked(self, value: Any) -> tuple[str, Shape | None]:
+        text, mismatch = to_json(value), None
+        try:
+            received = self._by_hint(text)
+            if (self._trusts_equality and received == value) or not find_change(value, received, self._declared):
+                return text, None
+        except _UnsupportedHint:
+            pass
+        except ValueError as error:
+            mismatch = error
+        plain, shape = describe(value, self._classes())
+        if mismatch is not None and shape == PLAIN and self._is_strict:
+            raise TypeError(f"it does not match the type hint: {mismatch}")
+        text = to_json(plain)
+        try:
+            change = find_change(value, self.decode(text, shape), None)
+        except ValueError as error:
+            raise TypeError(f"it cannot be decoded again: {error}") from error
+        if change is not None:
+            sent, received = type(change.sent).__name__, type(change.received).__name__
+            how = "changed" if sent == received else f"as {received}"
+            raise TypeError(
+                f"the {sent}{change.path and ' at '}{change.path} would arrive {how}: "
+                "give that field an exact type hint, or convert it to a JSON value"
+            )
+        return text, shape
+
+    @cached_property
+    def _by_hint(self) -> Callable[[str | msgspec.Raw], Any]:
+        if is_model(self._hint):
+            return partial(from_json, body_type=self._hint)
+        try:
+            return msgspec.json.Decoder(self._hint, dec_hook=_decode_custom).decode
+        except (TypeError, NameError) as error:
+            return partial(_reject, str(error))
+
+    @cached_property
+    def _declared(self) -> types.Type | None:
+        with suppress(TypeError, NameError):
+            return types.type_info(self._hint)
+        return None
+
+    @cached_property
+    def _trusts_equality(self) -> bool:
+        """Whether `==` compares everything. A class's own `__eq__` may ignore fields."""
+        return not classes_in([self._hint])
+
+
+def _decode_custom(kind: Any, value: Any) -> Any:
+    if kind is object:
+        return value
+    if not is_model(kind):
+        _reject(f"cannot decode JSON as {getattr(kind, '__name__', kind)}", "")
+    return kind.model_validate_json(msgspec.json.encode(value))
+
+
+def _reject(reason: str, text: str | msgspec.Raw) -> Any:
+    raise _UnsupportedHint(reason)

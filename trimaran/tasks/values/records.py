@@ -1,0 +1,65 @@
+"""Classes with fields: dataclasses, attrs classes, msgspec structs and pydantic models."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from enum import Enum
+from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
+
+import msgspec
+
+
+def is_model(kind: Any) -> bool:
+    """Whether `kind` is a pydantic model class."""
+    return isinstance(kind, type) and hasattr(kind, "model_validate_json")
+
+
+def is_record(kind: type) -> bool:
+    """Whether `kind` is a class with fields."""
+    return (
+        dataclasses.is_dataclass(kind)
+        or issubclass(kind, msgspec.Struct)
+        or is_model(kind)
+        or hasattr(kind, "__attrs_attrs__")
+    )
+
+
+def fields_of(record: Any) -> dict[str, Any]:
+    """Return the values of a record's fields, by name."""
+    kind = type(record)
+    if is_model(kind):
+        return {name: getattr(record, name) for name in kind.model_fields} | (record.model_extra or {})
+    if isinstance(record, msgspec.Struct):
+        return msgspec.structs.asdict(record)
+    fields = dataclasses.fields(record) if dataclasses.is_dataclass(kind) else kind.__attrs_attrs__
+    return {field.name: getattr(record, field.name) for field in fields if hasattr(record, field.name)}
+
+
+def classes_in(hints: Iterable[Any]) -> list[type]:
+    """Return the records, enums and named tuples that type hints mention, directly or in their fields."""
+    found: dict[type, None] = {}
+    waiting, aliases = list(hints), []
+    while waiting:
+        hint = waiting.pop()
+        waiting += get_args(hint)
+        kind = get_origin(hint) or hint
+        if not isinstance(kind, type):
+            if kind not in aliases:  # A `type` statement may refer to itself.
+                aliases.append(kind)
+                waiting += [getattr(kind, name) for name in ("__value__", "__supertype__") if hasattr(kind, name)]
+        elif kind not in found and (
+            is_record(kind) or is_typeddict(kind) or issubclass(kind, Enum) or hasattr(kind, "_fields")
+        ):
+            found[kind] = None
+            waiting += _field_hints(kind)
+    return [kind for kind in found if not is_typeddict(kind)]
+
+
+def _field_hints(kind: type) -> list[Any]:
+    if is_model(kind) or issubclass(kind, Enum):  # These decode their own fields.
+        return []
+    try:
+        return list(get_type_hints(kind).values())
+    except (NameError, TypeError, AttributeError):
+        return []

@@ -1,0 +1,68 @@
+"""The results of steps and groups, as workflows carry them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from trimaran.tasks.signature import NO_RESULT, NoResult, UnknownCall, limit_note
+from trimaran.tasks.task import Task
+
+PREFIX = "workflow result: "
+"""The beginning of the note with which a workflow ends."""
+
+
+class Result(msgspec.Struct, array_like=True):
+    """A task's result as `Signature.result_body` encodes it, or the results of a group.
+
+    In a group, an empty `task` repeats that of the previous result.
+    """
+
+    task: str
+    value: str | list[Result]
+
+
+def merge(results: list[Result], *, is_split: bool) -> Result:
+    """Return the result of a group, given those of its members."""
+    members: list[Result] = []
+    for result in results:
+        if not is_split:
+            members.append(result)
+        elif isinstance(result.value, list):
+            members += result.value
+        else:  # That part's result was too large.
+            return result
+    previous = ""
+    for index, member in enumerate(members):
+        if member.task == previous:
+            members[index] = Result("", member.value)
+        previous = member.task or previous
+    return Result("", members)
+
+
+def to_note(result: Result) -> str:
+    """Encode a workflow's result. If it is too large, the note says so."""
+    return limit_note(PREFIX + msgspec.json.encode(result).decode())
+
+
+def from_note(note: str) -> Result:
+    """Reverse `to_note`."""
+    return msgspec.json.decode(note[len(PREFIX) :], type=Result) if note.startswith(PREFIX) else Result("", note)
+
+
+def read(result: Result, tasks: Mapping[str, Task[Any, Any, Any]], previous: str = "") -> Any:
+    """Decode a result with the return types of its tasks. Raises `NoResult` if a part could not be stored."""
+    if isinstance(result.value, list):
+        values, name = [], ""
+        for member in result.value:
+            name = member.task or name
+            values.append(read(member, tasks, name))
+        return values
+    if result.value.startswith(NO_RESULT):
+        raise NoResult(result.value.removeprefix(NO_RESULT))
+    name = result.task or previous
+    if name not in tasks:
+        raise UnknownCall(f"task {name}, whose result is needed, is not registered in this application")
+    return tasks[name].signature.read_result(result.value)
