@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -37,7 +38,7 @@ def ended(result):
 exec(USE)
 assert str(result.status) == "READY" and later.enqueued_at, result
 (info,) = [info for info in client.queue("default").peek() if info["state"] == "delayed"]
-assert info["priority"] == 7
+assert info["priority"] == 8
 running = threading.Thread(target=lambda: asyncio.run(work()), daemon=True)
 
 
@@ -81,6 +82,26 @@ except TypeError:
 loop.call_soon_threadsafe(worker.stop)
 running.join()
 """
+WITH_WORKER = """
+import django
+django.setup()
+from harbour import tasks, undiscovered
+from trimaran.django import default as app
+
+results = [tasks.query.enqueue(), tasks.query.enqueue(), undiscovered.late.enqueue(), tasks.hang.enqueue()]
+results.append(tasks.echo.using(queue_name="night.shift").enqueue("at night"))
+for result in results:
+    name, _, number = result.id.rpartition(":")
+    app.client.queue(name).wait_for(int(number), timeout=120)
+    result.refresh()
+hung = results.pop(3)
+assert (hung.status, hung.attempts, hung.errors[-1].exception_class) == ("FAILED", 1, TimeoutError), hung
+assert [result.return_value for result in results] == [1, 2, "imported", "at night"], results
+"""
+HARBOUR = os.environ | {
+    "DJANGO_SETTINGS_MODULE": "harbour.settings",
+    "PYTHONPATH": str(Path(__file__).with_name("django_project")),
+}
 MORE = """
 
 @task(takes_context=True)
@@ -109,21 +130,54 @@ def test_django_docs_samples_run(tmp_path: Path, option: str) -> None:
 
 def run_scenario(client: TestClient, directory: Path, option: str) -> None:
     page = read_page("django.md")
-    settings, tasks, use = re.findall(r"```python\n(.*?)```", page.replace(NODES, client.url), re.DOTALL)
-    version = subprocess.run([sys.executable, "-c", "import django.tasks"], capture_output=True, check=False)
-    if version.returncode:  # before Django 6
-        settings += 'INSTALLED_APPS = ["django_tasks"]\n'
+    settings, tasks, use, options, tests = re.findall(
+        r"```python\n(.*?)```", page.replace(NODES, client.url), re.DOTALL
+    )
+    settings += 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3"}}\nINSTALLED_APPS = ["shop"]\n'
+    if int(version("django").partition(".")[0]) < 6:
+        settings += 'INSTALLED_APPS += ["django_tasks"]\n'
         tasks = tasks.replace("from django.tasks", "from django_tasks")
     (directory / "settings.py").write_text(
         settings + f"USE_TZ = True\nTASKS['default']['OPTIONS'][{option!r}] = {{'history': 600}}\n"
     )
     (directory / "shop").mkdir()
     (directory / "shop/__init__.py").touch()
-    (directory / "shop/tasks.py").write_text(tasks + MORE)
+    (directory / "shop/tasks.py").write_text(tasks + options + MORE)
+    (directory / "shop/tests.py").write_text(tests)
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(directory)}
     scenario = SCENARIO.replace("exec(USE)", use)
-    done = subprocess.run(
-        [sys.executable, "-c", scenario], env=environment, timeout=60, capture_output=True, text=True, check=False
-    )
+    run_python(environment, "-c", scenario)
+    if option == "QUEUE_SETTINGS":
+        sent = client.queue("default").info()["counts"]["sent"]
+        assert "Ran 1 test" in run_python(environment, "-m", "django", "test", "shop").stderr
+        assert client.queue("default").info()["counts"]["sent"] == sent
+
+
+def run_python(environment: dict[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, env=environment, timeout=180, capture_output=True, text=True, check=False)
     if done.returncode:
         pytest.fail(done.stderr)
+    return done
+
+
+def test_django_test_cases_pass_without_a_cluster():
+    assert re.search(r"Ran \d\d tests", run_python(HARBOUR, "-m", "django", "test", "harbour.cases").stderr)
+
+
+@pytest.mark.extended
+@pytest.mark.processes
+def test_django_worker_discovers_tasks_closes_connections_and_stops_a_task_at_its_timeout(tmp_path):
+    with InMemoryCluster() as client, (tmp_path / "log").open("w") as log:
+        environment = HARBOUR | {"HARBOUR_URL": client.url, "HARBOUR_DB": str(tmp_path / "db")}
+        command = [Path(sys.executable).with_name("trimaran"), "work", "trimaran.django:default", "--concurrency", "1"]
+        with subprocess.Popen(command, env=environment, stdout=log, stderr=log, cwd=tmp_path) as worker:
+            try:
+                run_python(environment, "-c", WITH_WORKER)
+            finally:
+                worker.terminate()
+        (schedule,) = client.request("GET", "/v1/schedules")["schedules"]
+        assert schedule["cron"] == "0 3 * * *"
+    finished = (tmp_path / "db.finished").read_text().splitlines()
+    assert sorted(finished) == ["echo SUCCESSFUL", "hang FAILED", "late SUCCESSFUL", *["query SUCCESSFUL"] * 2]
+    assert "task=harbour.tasks.query" in (tmp_path / "log").read_text()

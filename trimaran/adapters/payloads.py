@@ -9,7 +9,7 @@ BASE64 = "base64:"
 """The prefix of a note that holds binary data. JSON never starts with it."""
 
 
-class ResultNotStored(Exception):
+class ResultNotStored(ValueError):
     """A task succeeded, but its result is too large or cannot be serialized."""
 
 
