@@ -5,7 +5,7 @@ WORKDIR /build
 # Install only a node's dependencies, as `make run` does. Every package is verified by its hash.
 COPY requirements-node.lock ./
 RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements-node.lock
-COPY pyproject.toml README.md ./
+COPY pyproject.toml README.md LICENSE ./
 COPY storage storage
 COPY cluster cluster
 COPY api api

@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from tests.deploy.helm import CHART, REQUIRED, HelmError, helm, render
+from tests.manual.test_command_lines import parse
 from trimaran.api.access.sealing import read
 from trimaran.node.config import load
 
@@ -46,6 +47,14 @@ def test_chart_configuration_is_valid_and_names_every_pod(objects, tmp_path):
     domain = f"{service['metadata']['name']}.queues.svc.cluster.local"
     assert config.peers == {f"trimaran-{n}": f"trimaran-{n}.{domain}:7800" for n in range(3)}
     assert {name: getattr(config, name) for name in EVERYTHING["config"]} == EVERYTHING["config"]
+
+
+def test_chart_commands_parse(objects):
+    node, backup = pod_of(objects)["spec"]["containers"]
+    for program, *arguments in (node["command"], backup["args"]):
+        assert program == "trimaran"
+        parse(arguments)
+    assert backup["args"][-1] == "--follow"
 
 
 def test_chart_selectors_ports_and_volumes_refer_to_what_exists(objects):

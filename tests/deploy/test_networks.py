@@ -1,15 +1,19 @@
 """Real nodes from `trimaran init` and from the Helm chart, with IPv6 and with host names whose addresses change."""
 
+import asyncio
+import base64
 import re
 import shlex
+import shutil
 import sys
 
 import pytest
 
 from tests.deploy import helm
-from tests.deploy.machines import Machines, output, run_sandboxed
+from tests.deploy.machines import START_S, Machines, output, run_sandboxed
 from tests.deploy.pods import Pod
 from tests.manual.pages import ROOT, code_blocks
+from tests.processes.nodes import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 TRIMARAN = (sys.executable, "-m", "trimaran.cli.main")
@@ -149,3 +153,52 @@ async def chart_scenario(machines: Machines) -> None:
     machines.key = created_key(await pods[1].exec("trimaran", "keys", "reset", "--data", "/data/node"))
     moved = [f"moved {pod.name}" for pod in reversed(pods)]
     assert await receive(machines, urls[2], **SERVICE) == ["installed", *moved, "rescheduled", "IPv6"]
+
+
+def test_chart_takes_backups_and_restores_them(tmp_path):
+    helm.need()
+    run_sandboxed(backup_scenario, tmp_path)
+
+
+async def backup_scenario(machines: Machines) -> None:
+    backup = {"enabled": True, "destination": "/backups", "keySecret": "key", "volume": {"emptyDir": {}}, "every": "2s"}
+    objects, key = helm.render({"backup": backup}), machines.directory / "backup.key"
+    await output(*TRIMARAN, "backup", "key", str(key))
+    secrets = {"key": {"backup.key": b"not a key"}}
+    pods = [Pod(machines, objects, secrets, number) for number in range(3)]
+    urls = [f"http://{pod.host}:7700" for pod in pods]
+    machines.resolve({pod.host: machines.ipv4(f"n{number}") for number, pod in enumerate(pods, 1)})
+
+    def start(objects: dict) -> None:
+        for number, pod in enumerate(pods, 1):
+            pod.objects = objects
+            pod.start(f"n{number}")
+
+    async def logged(text: str) -> bool:
+        return text in pods[0].containers["backup"].log.read_text()
+
+    start(objects)
+    await machines.connected(urls)
+    machines.key = created_key(await pods[0].exec("trimaran", "keys", "create", "--role", "admin"))
+    await send(machines, urls[1], "backed up")
+    await eventually(lambda: logged("restarting it"), "the backup fails, and its container stays", START_S)
+    secrets["key"]["backup.key"] = key.read_bytes()
+    (pods[0].volume("backup-key") / "backup.key").write_bytes(key.read_bytes())
+    await eventually(lambda: logged("1 messages in 1 queues"), "a backup is complete", START_S)
+    assert [pod.containers["backup"].log.read_text() for pod in pods[1:]] == ["", ""]
+
+    await asyncio.gather(*(pod.stop() for pod in pods))
+    for pod in pods:
+        shutil.rmtree(pod.volume("data"))
+    secrets["seal"] = {"seal.key": base64.b64decode(objects["Secret/trimaran-seal-key"]["data"]["seal.key"])}
+    values = {"backup": backup, "sealKey": {"existingSecret": "seal"}}
+    start(helm.render(values | {"maintenance": True}))
+    restore = [word.replace("s3://bucket/prod", "/backups") for word in documented("Restore", "backup restore")]
+    (restore_id,) = re.findall(r"--restore-id (\S+)", await pods[0].exec(*restore))
+    for pod in pods[1:]:
+        await pod.exec(*restore, "--restore-id", restore_id)
+    await asyncio.gather(*(pod.stop() for pod in pods))
+    start(helm.render(values))
+    await machines.connected(urls)
+    await pods[0].exec(f"TRIMARAN_KEY={machines.key}", "trimaran", "cluster", "resume", "--yes")
+    assert await receive(machines, urls[2]) == ["backed up"]

@@ -233,3 +233,16 @@ async def test_proxy_keeps_sends_and_subscriptions_working_while_the_leader_stop
     leader.start()
     await site.ready(leader.url)
     await eventually(all_proxies_use_the_node, "the proxies use the restarted node")
+
+
+@pytest.mark.extended
+async def test_proxy_keeps_an_idle_stream_open_beyond_its_timeouts(site):
+    async def idle(url: str) -> None:
+        async with site.http.ws_connect(f"{url}/v1/stream", autoping=False) as stream:
+            ((_, _, hello),) = await stream.receive_json()
+            for _ in range(60_000 // hello["limits"]["ping_interval_ms"] + 1):
+                ping = await stream.receive()
+                assert ping.type is aiohttp.WSMsgType.PING
+                await stream.pong(ping.data)
+
+    await asyncio.gather(*map(idle, site.urls.values()))

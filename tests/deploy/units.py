@@ -1,6 +1,7 @@
 """Reads the systemd units, and compares a traced process with what a unit's sandbox allows."""
 
 import re
+import shlex
 import subprocess
 from collections import defaultdict
 from functools import cache
@@ -18,6 +19,16 @@ def settings(unit: str) -> dict[str, list[str]]:
     return found
 
 
+def command(unit: str, environment_file: dict[str, str]) -> list[str]:
+    """Return `ExecStart` as systemd expands it: ${NAME} stays one word, and $NAME is split."""
+    given = settings(unit)
+    variables = dict(pair.split("=", 1) for line in given["Environment"] for pair in shlex.split(line))
+    variables |= environment_file
+    expansions = {f"${{{name}}}": [value] for name, value in variables.items()}
+    expansions |= {f"${name}": value.split() for name, value in variables.items()}
+    return [each for word in shlex.split(given["ExecStart"][0]) for each in expansions.get(word, [word])]
+
+
 @cache
 def _system_calls(name: str) -> frozenset[str]:
     """Expand a group such as @system-service."""
@@ -33,7 +44,7 @@ def traced(trace: Path) -> tuple[str, ...]:
     return ("env", "PYTHONDONTWRITEBYTECODE=1", "strace", "--follow-forks", "--quiet=all", "--output", str(trace))
 
 
-def violations(unit: str, trace: str, writable: Path) -> set[str]:
+def violations(unit: str, trace: str, *writable: Path) -> set[str]:
     """Return everything in a trace that the unit's sandbox would refuse."""
     given, allowed = settings(unit), set()
     for line in given["SystemCallFilter"]:
@@ -47,7 +58,7 @@ def violations(unit: str, trace: str, writable: Path) -> set[str]:
     return {
         *(used - allowed),
         *(families - set(given["RestrictAddressFamilies"][0].split())),
-        *(path for path in written if not path.startswith((str(writable), *_ALWAYS_WRITABLE))),
+        *(path for path in written if not path.startswith((*map(str, writable), *_ALWAYS_WRITABLE))),
         # MemoryDenyWriteExecute
         *re.findall(r"mmap\(.*PROT_WRITE\|PROT_EXEC|mprotect\(.*PROT_EXEC", trace),
     }

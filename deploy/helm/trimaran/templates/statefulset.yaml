@@ -11,7 +11,7 @@ spec:
   serviceName: {{ $name }}-nodes
   # No node is ready without a majority, so the pods must start together.
   podManagementPolicy: Parallel
-  # An update restarts the next pod only when the previous one has caught up, and has then stayed ready for this long.
+  # An update waits until the previous pod is ready. This adds a margin, which older Kubernetes versions may ignore.
   minReadySeconds: 10
   updateStrategy:
     type: {{ .Values.updateStrategy }}
@@ -68,7 +68,7 @@ spec:
             - {name: api, containerPort: 7700}
             - {name: raft, containerPort: 7800}
           {{- if .Values.maintenance }}
-          command: [sh, -c, "trap exit TERM; sleep infinity & wait"]
+          command: [sh, -c, "trap 'exit 0' TERM; sleep infinity & wait"]
           {{- with .Values.backup.envSecret }}
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
