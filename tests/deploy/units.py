@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
-_ALWAYS_WRITABLE = ("/dev/null", "/dev/shm/")
+_ALWAYS_WRITABLE = ("/dev/null", "/dev/shm/", "/proc/self/fd/")  # the last reopens a file that is already open
 
 
 def settings(unit: str) -> dict[str, list[str]]:
