@@ -21,7 +21,7 @@ from botocore.config import Config
 from tests.manual.pages import ROOT, code_blocks
 from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, Node, eventually, free_ports
 from trimaran.cli.main import run
-from trimaran.node.certificates import issue
+from trimaran.node.certificates import create_ca, issue
 
 PROGRAMS = {name: shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") for name in ("nginx", "haproxy")}
 PROXIES = [name for name, path in PROGRAMS.items() if path]
@@ -100,13 +100,20 @@ class Site:
         self._processes.callback(process.kill)
         return process
 
+    def session(self) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self.ca)))
+
+    async def status(self, url: str) -> int:
+        """Return the status of /readyz, or 0 if the connection fails."""
+        try:
+            async with self.http.get(f"{url}/readyz") as response:
+                return response.status
+        except aiohttp.ClientConnectionError:
+            return 0
+
     async def ready(self, *urls: str) -> None:
         async def is_ready(url: str) -> bool:
-            try:
-                async with self.http.get(f"{url}/readyz") as response:
-                    return response.ok
-            except aiohttp.ClientConnectionError:
-                return False
+            return await self.status(url) == 200
 
         for url in urls:
             await eventually(lambda url=url: is_ready(url), f"{url} is ready", START_S)
@@ -123,8 +130,7 @@ async def site(tmp_path_factory):
     with ExitStack() as processes:
         site = Site(directory, processes)
         site.start_nodes()
-        connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=site.ca))
-        async with aiohttp.ClientSession(connector=connector) as site.http:
+        async with site.session() as site.http:
             await site.ready(*(node.url for node in site.nodes.values()))
             key = await site.ok("POST", f"{site.nodes['n1'].url}/v1/keys", {"roles": ["admin"]})
             site.key = key["id"], key["secret"]
@@ -136,6 +142,17 @@ async def site(tmp_path_factory):
         shutil.rmtree(directory / name)
 
 
+async def test_proxy_configurations_load_and_report_that_no_node_runs(tmp_path):
+    with ExitStack() as processes:
+        site = Site(tmp_path, processes)
+        create_ca(site.ca.parent)
+        site.start_proxies()
+        async with site.session() as site.http:
+            for url in site.urls.values():
+                assert await eventually(lambda url=url: site.status(url), f"{url} responds") in (502, 503)
+
+
+@pytest.mark.extended
 @each_proxy
 async def test_proxy_passes_signed_sqs_requests(site, proxy):
     def exchange():
@@ -156,8 +173,8 @@ async def test_proxy_passes_signed_sqs_requests(site, proxy):
     assert await asyncio.to_thread(exchange) == "one sloop"
 
 
-@each_proxy
 @pytest.mark.extended
+@each_proxy
 async def test_proxy_passes_the_largest_requests(site, proxy):
     queue = f"{site.urls[proxy]}/v1/queues/large-{proxy}"
     await site.ok("PUT", queue, {})
@@ -191,6 +208,7 @@ class Subscriber:
                 self.close_codes.append(stream.close_code)
 
 
+@pytest.mark.extended
 @each_proxy
 async def test_proxy_keeps_sends_and_subscriptions_working_while_the_leader_stops(site, proxy):
     url, name = site.urls[proxy], f"stream-{proxy}"

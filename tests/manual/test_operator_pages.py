@@ -78,7 +78,7 @@ async def deploy(site: Site) -> None:
     site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}
     assert "first order" in site.run(page.take("Connect an application"))
     assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
-    page.take("systemd units")  # tests/deploy runs the backup unit
+    page.take("Backups")  # tests/deploy runs the backup unit
     assert not page.unused
 
 
