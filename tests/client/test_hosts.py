@@ -14,8 +14,10 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from tests.api import test_https
 from tests.chaos import tools
 from tests.processes.nodes import eventually
+from trimaran.node.certificates import CA_CERT
 
 ROOT = Path(__file__).parents[2]
 extended = pytest.mark.extended
@@ -26,9 +28,13 @@ def environment(node):
     return os.environ | {"TRIMARAN_URL": f"http://localhost:{node.port}"}
 
 
-async def run(node, program):
+async def run(node, program, *arguments):
     done = await asyncio.to_thread(
-        subprocess.run, [sys.executable, "-c", program], env=environment(node), capture_output=True, timeout=60
+        subprocess.run,
+        [sys.executable, "-c", program, *arguments],
+        env=environment(node),
+        capture_output=True,
+        timeout=60,
     )
     assert (done.returncode, done.stderr.decode()) == (0, "")
 
@@ -248,3 +254,35 @@ async def test_celery_with_the_gevent_pool(node, client, tmp_path):
 
     async with served(node, command, tmp_path / "log"):
         await eventually(are_done, "all tasks have run")
+
+
+TLS = """
+import sys, trimaran
+from trimaran.client.background import LOOP
+url, ca = sys.argv[1:]
+try:
+    trimaran.Client(url).queue("q").send("x")
+    sys.exit("an unknown CA was trusted")
+except trimaran.Unavailable as error:
+    assert "certificate verification failed" in str(error) and error.outcome == "not_done"
+client = trimaran.Client(url, ca=ca, retry_timeout=0)
+queue = client.queue("q", str).create()
+start, LOOP.start = LOOP.start, None
+assert [queue.send("a"), queue.send("b")] == [1, 2], "the direct connection is used"
+LOOP.start = start
+assert next(queue.receive()).body == "a"
+assert LOOP.run(client.core.nodes.stream())
+"""
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+PRELOAD = "import warnings, trimaran.client.blocking; warnings.simplefilter('ignore')\n"
+
+
+@pytest.mark.parametrize(
+    "start",
+    ["", pytest.param(PATCH, marks=extended), pytest.param(PRELOAD + PATCH, marks=extended)],
+    ids=["plain", "gevent", "gevent after the import"],
+)
+async def test_tls_on_the_direct_connection_and_the_stream(node, tmp_path, start):
+    place = test_https.Place(tmp_path)
+    async with test_https.served(place) as port:
+        await run(node, start + TLS, f"https://localhost:{port}", tmp_path / CA_CERT)

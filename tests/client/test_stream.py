@@ -1,15 +1,18 @@
 """The client on the stream: what it carries, its failures, and the fallback to HTTP."""
 
 import asyncio
+import gc
 from contextlib import aclosing
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 
 from tests.api.fake_client import gateway
+from tests.api.keys import keyed_gateway, make_key
 from tests.client.proxies import UPGRADE, linked, nginx, without_stream
 from tests.processes.nodes import eventually
-from trimaran import AsyncClient, Client, NotFound, TooLarge
+from trimaran import AccessDenied, AsyncClient, Client, NotFound, TooLarge
 from trimaran.client import receiver
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.transport import stream
@@ -196,6 +199,15 @@ async def test_consumer_with_long_work_gets_messages_only_while_it_waits(queue, 
         assert await states(queue) == [("ready", 0)]
 
 
+async def test_consumer_with_short_work_fetches_ahead_even_if_acks_are_slow(queue, node, monkeypatch):
+    monkeypatch.setattr(receiver, "time", SimpleNamespace(monotonic=lambda: 10_000 * len(node.client.asked)))
+    await queue.send_batch(range(COUNT))
+    async with aclosing(queue.receive()) as messages:
+        for _ in range(receiver.SHORT_WORK_STREAK + 1):
+            await (await anext(messages)).ack()
+        await until(lambda: queue.client.leases._held, "the next message has arrived")
+
+
 @pytest.mark.parametrize("prefetch", [1, 10])
 async def test_consumer_with_short_work_fetches_ahead_and_releases_at_close(queue, link, prefetch):
     await queue.send_batch(range(COUNT + 20))
@@ -313,3 +325,48 @@ async def test_stream_or_fallback_through_nginx(node, tmp_path, headers):
     else:
         assert '/v1/stream HTTP/1.1" 426' in log
         assert 0 < log.count("/ack") < COUNT // 2
+
+
+async def test_stream_is_authenticated_and_a_revoked_key_raises_access_denied():
+    async with keyed_gateway() as node:
+        url = f"http://127.0.0.1:{node.port}"
+        make_key(node, "THEADMINOFTESTS1", "secret", "admin")
+        make_key(node, "THEOTHERADMIN002", "secret", "admin")
+        async with AsyncClient(url) as anonymous:
+            with pytest.raises(AccessDenied):
+                await consume(anonymous.queue("q"), 1)
+        async with (
+            AsyncClient(url, key="THEADMINOFTESTS1:secret") as admin,
+            AsyncClient(url, key="THEOTHERADMIN002:secret") as client,
+        ):
+            queue = await client.queue("q", int).create()
+            assert await client.nodes.stream()
+            consuming = asyncio.create_task(consume(queue, 1))
+            await node.client.waiting.wait()
+            await admin.request("DELETE", "/v1/keys/THEOTHERADMIN002")
+            await admin.queue("q", int).send(1)
+            with pytest.raises(AccessDenied):
+                await consuming
+            with pytest.raises(AccessDenied):
+                await queue.send(2)
+
+
+async def test_stream_moves_to_a_later_event_loop_and_closes_with_a_garbage_collected_client(node):
+    clients, streams = [AsyncClient(f"http://127.0.0.1:{node.port}")], []
+
+    async def use():
+        queue = await clients[0].queue("q", int).create()
+        await queue.send(7)
+        assert await consume(queue, 1) == [7]
+        streams.append(await clients[0].nodes.stream())
+
+    await asyncio.to_thread(asyncio.run, use())
+    await use()
+    assert [each.is_open for each in streams] == [False, True]
+
+    def is_closed():
+        clients.clear()
+        gc.collect()
+        return streams[1].task.done()
+
+    await until(is_closed, "the stream is closed")

@@ -62,7 +62,7 @@ async def test_failover_under_load_fails_no_request_on_other_nodes(cluster: Clus
 
 
 async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:
-    load = Load(cluster, list(cluster.nodes), LoadProfile(lease_ms=3000))
+    load = Load(cluster, list(cluster.nodes), LoadProfile(lease_ms=3000, stream_share=0.5, subscribed_queues=("q",)))
     load.start()
     await progress(load, 500)
     for node in cluster.nodes.values():

@@ -100,7 +100,7 @@ class AsyncMessage(BaseMessage[T]):
         self._lost_reason = ""
         self.pending_acks: set[asyncio.Future[bool | None]] | None = None
         """Internal: if set, the block's ack is sent in the background, and its future is added to this set."""
-        self._on_ack: Callable[[], None] | None = None
+        self._on_ack: Callable[[asyncio.Future[bool | None]], None] | None = None
         self._worker: asyncio.Task[Any] | None = None
         queue.client.leases.track(self)
 
@@ -286,7 +286,7 @@ class AsyncMessage(BaseMessage[T]):
         self._untrack()
         ack = self.queue.acks.submit_nowait(Ack(self.receipt, note))
         if self._on_ack is not None:
-            self._on_ack()
+            self._on_ack(ack)
         return ack
 
     def _ack_in_background(self, acks: set[asyncio.Future[bool | None]]) -> None:

@@ -76,16 +76,17 @@ class Receiver(Generic[T]):
             if message.is_held:
                 if self._fetched:  # The next message can be processed while this one's ack is in flight.
                     message.pending_acks = self._acks
-                if self._streak >= SHORT_WORK_STREAK:
-                    message._on_ack = self._on_ack
+                message._on_ack = self._on_ack
                 self._taken_s = time.monotonic()
                 return message
         return None
 
-    def _on_ack(self) -> None:
-        """Refill the buffer once it is half empty. A request costs as much as many messages."""
-        buffered = len(self._fetched)
-        is_short = time.monotonic() - self._taken_s < SHORT_WORK_S
+    def _on_ack(self, ack: asyncio.Future[bool | None]) -> None:
+        """With short work, refill the buffer once it is half empty. A request costs as much as many messages."""
+        buffered, work_s = len(self._fetched), time.monotonic() - self._taken_s
+        if not buffered:  # The consumer waits for this ack, which does not count as work.
+            ack.add_done_callback(lambda _: setattr(self, "_taken_s", time.monotonic() - work_s))
+        is_short = work_s < SHORT_WORK_S and self._streak >= SHORT_WORK_STREAK
         if is_short and 2 * (buffered + self._subscription.credit) < self._prefetch and not self._is_closed:
             self._subscription.set_credit(self._prefetch - buffered)
 
