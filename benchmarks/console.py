@@ -23,7 +23,7 @@ import uvloop
 from aiohttp import ClientSession
 
 from benchmarks.local import started
-from trimaran.api.console.formatting import milliseconds
+from trimaran.api.console.display.formatting import milliseconds
 from trimaran.api.console.pages import FILES
 from trimaran.api.console.queues import PAGE
 from trimaran.api.console.visit import DIRECTORY

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from trimaran.api.console import formatting
+from trimaran.api.console.display import formatting
 from trimaran.api.console.visit import Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.overview import flow

@@ -9,8 +9,8 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from trimaran.api.console.bodies import format_body
-from trimaran.api.console.formatting import clock, milliseconds, sentence, span
+from trimaran.api.console.display.bodies import format_body
+from trimaran.api.console.display.formatting import clock, milliseconds, sentence, span
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.legacy import current_reasons

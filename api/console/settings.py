@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from trimaran.api.console import formatting
+from trimaran.api.console.display import formatting
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large

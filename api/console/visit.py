@@ -22,8 +22,8 @@ from yarl import URL
 from trimaran.api.access.authentication import GRANT, authorize_and_handle
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey, Need, Right
-from trimaran.api.console import formatting
 from trimaran.api.console.access import SignInNeededError, authenticate
+from trimaran.api.console.display import formatting
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root

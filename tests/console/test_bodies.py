@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran.api.console.bodies import DEPTH_MAX, PIECES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, format_body
-from trimaran.api.console.formatting import meanings, size, span
+from trimaran.api.console.display.bodies import DEPTH_MAX, PIECES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, format_body
+from trimaran.api.console.display.formatting import meanings, size, span
 from trimaran.storage.settings import QueueSettings
 
 

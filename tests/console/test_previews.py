@@ -8,7 +8,7 @@ import pytest
 
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Page, Visitor, visited
-from trimaran.api.console.formatting import meanings
+from trimaran.api.console.display.formatting import meanings
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings

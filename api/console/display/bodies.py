@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from markupsafe import Markup, escape
 
-from trimaran.api.console.formatting import visible
+from trimaran.api.console.display.formatting import visible
 
 SHOWN_CHARACTERS = 64 * 1024
 SHOWN_BYTES = 4096
