@@ -64,11 +64,14 @@ _CHARTS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ..
 )
 
 
-async def read_charts(visit: Visit, path: str) -> Charts:
+_DEAD_LETTER_TITLES = {"Ready": "Dead letters", "Oldest ready": "Oldest dead letter"}
+
+
+async def read_charts(visit: Visit, path: str, *, is_dead_letter_queue: bool = False) -> Charts:
     """Fetch the samples for the time range in the URL, and draw them."""
     span = visit.request.query.get("span", next(iter(flow.SPANS)))
     try:
-        return await draw(await visit.read_local(path, span=span), span, flow.now_s())
+        drawn = await draw(await visit.read_local(path, span=span), span, flow.now_s())
     except Problem as problem:
         if problem.status == 400:
             raise
@@ -76,6 +79,8 @@ async def read_charts(visit: Visit, path: str) -> Charts:
         return Charts(span, empty_reason=problem.document["detail"])
     except ClusterError as error:
         return Charts(span, empty_reason=formatting.sentence(error.detail))
+    titles = _DEAD_LETTER_TITLES if is_dead_letter_queue else {}
+    return drawn._replace(charts=[chart._replace(title=titles.get(chart.title, chart.title)) for chart in drawn.charts])
 
 
 async def draw(response: dict[str, Any], span: str, now_s: int) -> Charts:

@@ -14,12 +14,18 @@ from trimaran.api.overview.problems import problem_out
 from trimaran.cluster.client.problems import BEHIND_ENTRIES, sort_by_severity
 from trimaran.cluster.client.status import NodeStatus, Status
 
+RESOURCES_TIMEOUT_MS = 500
+"""How long the page waits for the nodes' disk and memory figures. It must open quickly when a node hangs."""
+
 
 async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
     problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
-    return await visit.render("cluster.html", problems=problems, stoppable=stoppable_nodes(client.status()))
+    resources = await client.resources(timeout_ms=RESOURCES_TIMEOUT_MS)
+    return await visit.render(
+        "cluster.html", problems=problems, resources=resources, stoppable=stoppable_nodes(client.status())
+    )
 
 
 def stoppable_nodes(cluster: Status) -> set[str]:

@@ -14,7 +14,8 @@ let shownAt = new Date();
 function isInUse(part) {
   const selection = getSelection();
   return (
-    part.querySelector("details[open], form :focus, :active, .cursor[d]") !== null ||
+    part.querySelector("details[open]:not(.fold), form :focus, .pick :checked, :active, .cursor[d]") !== null ||
+    (part.id === "selection" && document.querySelector(".pick :checked") !== null) ||
     (!selection.isCollapsed && part.contains(selection.anchorNode))
   );
 }
@@ -50,12 +51,17 @@ async function refresh() {
   if (isLive) document.title = fresh.title;
   for (const part of document.querySelectorAll("[data-live]")) {
     const other = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
-    if (!other || isInUse(part) || part.innerHTML === other.innerHTML) continue;
-    const links = (root) => [...root.querySelectorAll("a, button, summary, [tabindex]")];
-    const focused = links(part).indexOf(document.activeElement);
+    if (!other || isInUse(part)) continue;
+    for (const fold of part.querySelectorAll(".fold[open]")) fresh.getElementById(fold.id)?.setAttribute("open", "");
+    if (part.innerHTML === other.innerHTML) continue;
+    const links = () => [...part.querySelectorAll("a, button, input, summary, [tabindex]")];
+    const active = document.activeElement;
+    const position = links().indexOf(active);
     part.className = other.className;
+    part.hidden = other.hidden;
     part.replaceChildren(...other.childNodes);
-    if (focused >= 0) links(part)[focused]?.focus({ preventScroll: true });
+    // New rows move the others down, so prefer the same element to the same position.
+    if (position >= 0) (links().find((each) => each.isEqualNode(active)) ?? links()[position])?.focus({ preventScroll: true });
   }
 }
 
@@ -105,7 +111,7 @@ document.addEventListener("focusout", () => point(null));
 /** Shortcuts: "/" searches, "p" pauses updates, the arrow keys move along a chart, and "g" plus a letter opens a page. */
 let isAfterG = false;
 document.addEventListener("keydown", (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select")) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input:not([type=checkbox]), textarea, select")) return;
   if (event.key === "/") {
     const field = document.querySelector("input[type=search]");
     if (field) {
@@ -122,6 +128,23 @@ document.addEventListener("keydown", (event) => {
     point(Math.max(0, Math.min(last, (pointed ?? last) + (event.key === "ArrowLeft" ? -1 : 1))));
   }
   isAfterG = event.key === "g";
+});
+
+/** Select rows: all at once, or a range with the shift key. The list stops updating while rows are selected. */
+let lastPicked = null;
+document.addEventListener("click", (event) => {
+  const box = event.target;
+  if (!box.matches(".pick input")) return;
+  const boxes = [...document.querySelectorAll("td.pick input")];
+  const all = document.querySelector("th.pick input");
+  const [from, to] = [boxes.indexOf(lastPicked), boxes.indexOf(box)].sort((a, b) => a - b);
+  const range = box === all ? boxes : event.shiftKey && from >= 0 ? boxes.slice(from, to + 1) : [];
+  for (const each of range) each.checked = box.checked;
+  lastPicked = box;
+  const count = boxes.filter((each) => each.checked).length;
+  all.checked = count > 0 && count === boxes.length;
+  all.indeterminate = count > 0 && count < boxes.length;
+  document.getElementById("selected").textContent = count ? `${count} selected. The list is not updated meanwhile.` : "";
 });
 
 /** Submit a filter form as soon as its selection changes. */

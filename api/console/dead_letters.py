@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from aiohttp import web
 
+from trimaran.api.console.redrive import grouping
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.overview.problems import dead_letters
@@ -21,15 +24,27 @@ async def show(visit: Visit) -> web.Response:
     counts = sorted((await dead_letters(await visible_queues(visit.request))).items(), key=lambda each: -each[1])
     rows = []
     for number, (name, count) in enumerate(counts[:SHOWN_MAX]):
-        groups = []
+        found: dict[str, Any] = {"groups": [], "complete": True}
         if number < QUEUES_MAX:
             try:
-                groups = (await visit.get(path_of(name, "dead-letters")))["groups"][:GROUPS_MAX]
+                found = await visit.read_local(path_of(name, "dead-letters"), group_by=grouping(visit))
             except Problem as problem:
                 if problem.status not in (403, 404):  # 404 means that the queue was just deleted
                     raise
-        rows.append({"name": name, "count": count, "groups": groups})
-    return await visit.render("dead_letters.html", queues=rows, more=max(0, len(counts) - SHOWN_MAX))
+        groups, is_complete = found["groups"], found["complete"]
+        is_partial = len(groups) > GROUPS_MAX or not is_complete
+        rows.append(
+            {
+                "name": name,
+                "count": count,
+                "groups": groups[:GROUPS_MAX],
+                "is_complete": is_complete,
+                "is_partial": is_partial,
+            }
+        )
+    return await visit.render(
+        "dead_letters.html", queues=rows, group_by=grouping(visit), more=max(0, len(counts) - SHOWN_MAX)
+    )
 
 
 PAGES = (Page("/console/dead-letters", show),)

@@ -11,8 +11,8 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import read_bytes
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
-FIELDS_MAX = 100
-"""The maximum number of fields in a form. The largest form, the queue settings, has about 60."""
+FIELDS_MAX = 150
+"""The maximum number of fields in a form. The largest form, the queue settings, has about 70."""
 ANONYMOUS_BYTES_MAX = 16 * 1024
 """The maximum size of a form from an unauthenticated visitor. Signing in needs only a key, a secret and a path."""
 

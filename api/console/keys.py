@@ -10,7 +10,7 @@ from aiohttp import web
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.visit import Page, Visit
-from trimaran.storage.roles import ALL_QUEUES, matches
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches
 
 SHOWN_MAX = 50
 """The maximum number of keys on the page, newest first. Older ones are found by searching."""
@@ -30,7 +30,17 @@ async def show(visit: Visit) -> web.Response:
     if found is None:
         return await visit.render("keys.html", keys=None)
     keys = sorted((key for key in found["keys"] if _matches(key, text)), key=lambda key: key["created"], reverse=True)
-    return await visit.render("keys.html", keys=keys[:SHOWN_MAX], found=len(keys), text=text, roles=ROLES)
+    admins = [key["id"] for key in found["keys"] if ADMIN in key["roles"]]
+    last_admin = admins[0] if len(admins) == 1 < len(found["keys"]) else ""
+    return await visit.render(
+        "keys.html",
+        keys=keys[:SHOWN_MAX],
+        last_admin=last_admin,
+        silent=found["silent"],
+        found=len(keys),
+        text=text,
+        roles=ROLES,
+    )
 
 
 def _matches(key: dict[str, Any], text: str) -> bool:

@@ -7,14 +7,20 @@ from time import time
 from typing import Any
 from urllib.parse import quote
 
+import msgspec
 from aiohttp import web
 
 from trimaran.api.console.display.bodies import format_body
+from trimaran.api.console.display.folding import fold_events
 from trimaran.api.console.display.formatting import clock, milliseconds, sentence, span
 from trimaran.api.console.forms import read_number
+from trimaran.api.console.redrive import reason_link
+from trimaran.api.console.selection import is_dead_letter, why_no_retry
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
+from trimaran.storage.queries.reason_types import reason_type
+from trimaran.storage.settings import QueueSettings
 
 DELAYS = {60_000: "1 min", 600_000: "10 min", 3_600_000: "1 h", 86_400_000: "1 d", 604_800_000: "7 d"}
 _PROPERTIES = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
@@ -34,6 +40,8 @@ _EVENTS = {
     "redriven": "Redriven from {queue} to {here}",
     "undone": "Redrive undone: moved from {queue} back to {here}",
 }
+_LABELS = {"leased": "received", "lease_ended": "lease expired", "came": "dead-lettered", "dead": "dead-lettered"}
+"""The names of events in the summary of a folded history, where they differ from the API's."""
 ARRIVAL_EVENTS = frozenset({"came", "redriven", "undone"})
 """The events with which a message arrives from another queue, where its earlier history is."""
 HISTORIES_MAX = 8
@@ -72,19 +80,29 @@ async def show(visit: Visit) -> web.Response:
         why = _describe_reasons(found)
         if message is not None and "dead" in message and message["state"] != "dead":
             why = [_describe_dead_letter(message["dead"]), *(why if found["reasons"] else [])]
+    is_dead = message is not None and is_dead_letter(message, queue)
     return await visit.render(
         "message.html",
+        is_dead=is_dead,
+        can_retry=message is not None and not why_no_retry(visit, message, queue),
+        same_reason=reason_link(visit, message["dead"]) if message is not None and is_dead else {},
+        has_priorities=message is not None and not (await read_settings(visit, queue)).groups,
         queue=queue,
         id=message_id,
         message=message,
         why=why or [_describe_final_state(fate)],
         moved_to=fate if fate is not None and "message_id" in fate else None,
-        timeline=_timeline(await _histories(visit, queue, history), message),
+        timeline=fold_events(_timeline(await _histories(visit, queue, history), message)),
         forgotten=history["forgotten"],
         delays=DELAYS,
         body=None if message is None else format_body(message["body"], visit.request.query.get("as", "")),
         properties=[] if message is None else _properties(message),
     )
+
+
+async def read_settings(visit: Visit, queue: str) -> QueueSettings:
+    """Read a queue's settings."""
+    return msgspec.convert((await visit.get(path_of(queue)))["settings"], QueueSettings)
 
 
 def _describe_reasons(found: dict[str, Any]) -> list[str]:
@@ -165,7 +183,8 @@ def _timeline(histories: list[tuple[str, dict[str, Any]]], message: dict[str, An
             text = _EVENTS.get(what, what).format(**names, here=here) + reason
             kind = "good" if what in _GOOD else "bad" if what in _BAD else ""
             link = event if what == "moved" and "message_id" in event else None
-            timeline.append({"at": event["timestamp"], "text": text, "kind": kind, "link": link})
+            label = _LABELS.get(what, what) + (f" ({reason_type(event['reason'])})" if reason else "")
+            timeline.append({"at": event["timestamp"], "text": text, "label": label, "kind": kind, "link": link})
     if message is not None and message["state"] == "leased":
         who = message.get("consumer") or "an unnamed consumer"
         timeline.append({"at": message["last_delivered"], "text": f"Received by {who}", "kind": "now", "link": None})

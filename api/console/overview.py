@@ -6,16 +6,10 @@ from aiohttp import web
 
 from trimaran.api.access.rights import Right
 from trimaran.api.console.charts import read_charts
+from trimaran.api.console.display.folding import fold_problems
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
-
-MORE_LINKS = {
-    "queue-waits": ("queues with a backlog", "/console/queues?only=busy&sort=oldest&down=1"),
-    "dead-letters": ("queues with dead letters", "/console/dead-letters"),
-    "queue-full": ("full queues", "/console/queues?only=busy&sort=ready&down=1"),
-}
-"""By problem code: a description of the problems that are not listed, and the page that shows them all."""
 
 
 async def show(visit: Visit) -> web.Response:
@@ -28,8 +22,7 @@ async def show(visit: Visit) -> web.Response:
     return await visit.render(
         "overview.html",
         problems=found["problems"],
-        more=found["more"],
-        more_links=MORE_LINKS,
+        folds=fold_problems(found["problems"], found["more"]),
         queues=len(queues.all),
         total=queues.total,
         busiest=[queue for queue in queues.busiest if queue.ready],

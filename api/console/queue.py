@@ -4,37 +4,91 @@ from __future__ import annotations
 
 import time
 from typing import Any
+from urllib.parse import urlencode
 
 import msgspec
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
+from trimaran.api.console import selection
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.http.problem import invalid
 from trimaran.api.overview.problems import problem_out, problems_of
-from trimaran.api.overview.queue_table import Queues, visible_queues
+from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.cluster.client.errors import ClusterError
 
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
+_FILTERS = ("state", "order", "reason_type", "source", "key")
 
 
 async def show(visit: Visit) -> web.Response:
     """List the queue's messages, or those that contain the search text."""
     name, params = visit.path_params["queue"], visit.request.query
     summary = await _summary(visit)
-    contains, wanted = (
-        params.get("contains", "").strip(),
-        {each: params[each] for each in ("after", "key") if params.get(each)},
-    )
-    if contains:
-        found = await visit.read_local("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
+    if contains := params.get("contains", "").strip():
+        found = await visit.read_local("/v1/search", queue=name, text=contains, after=params.get("after") or 0)
         return await visit.render("queue_search.html", **summary, contains=contains, found=found)
-    messages = None
-    if visit.may(Right.READ):
-        messages = (await visit.get(path_of(name, "messages"), limit=PAGE, **wanted))["messages"]
-    return await visit.render("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
+    if not visit.may(Right.READ):
+        return await visit.render("queue.html", **summary, messages=None)
+    filters = {each: params[each] for each in _FILTERS if each in params}
+    messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
+    for message in messages:
+        message["is_dead"] = selection.is_dead_letter(message, name)
+        message["error"] = message["dead"]["reason"] if message["is_dead"] else message.get("last_error", "")
+
+    def query(**changed: object) -> str:
+        return urlencode({key: value for key, value in (filters | changed).items() if value is not None})
+
+    return await visit.render(
+        "queue.html",
+        **summary,
+        messages=messages,
+        next_page=next_page,
+        is_first_page=not (params.get("cursor") or params.get("after")),
+        can_retry=any(not selection.why_no_retry(visit, message, name) for message in messages),
+        message_key=filters.get("key", ""),
+        state=filters.get("state", "all"),
+        states=("all", *STATES),
+        order=filters.get("order", "newest"),
+        page=PAGE,
+        query=query,
+    )
+
+
+async def _messages(
+    visit: Visit, filters: dict[str, str], *, is_dead_letter_queue: bool
+) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Return a page of messages, and the parameters that lead to the next page if there is one."""
+    name, params = visit.path_params["queue"], visit.request.query
+    if key := filters.get("key"):
+        found = await visit.get(path_of(name, "messages"), key=key, limit=PAGE, after=params.get("after") or 0)
+        messages = [_with_excerpt(message) for message in found["messages"]]
+        return messages, {"after": messages[-1]["message_id"]} if len(messages) >= PAGE else {}
+    if is_dead_letter_queue and filters.get("state") == "dead":
+        filters = filters | {"state": "all"}
+    found = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
+    return found["messages"], {"cursor": found["cursor"]} if found["cursor"] else {}
+
+
+def _with_excerpt(message: dict[str, Any]) -> dict[str, Any]:
+    body = message["body"]
+    return message | ({"excerpt": body} if isinstance(body, str) else {"body_bytes": len(body)})
+
+
+async def post(visit: Visit) -> web.Response:
+    """Pause or resume the queue, or act on the selected messages."""
+    match visit.form.get("do", ""):
+        case "pause" | "resume" as action:
+            await visit.call("POST", path_of(visit.path_params["queue"], action))
+            return visit.redirect(visit.request.path, f"queue-{action}d")
+        case "retry" | "delete" as action:
+            return await selection.confirm(visit, action)
+        case "retry-confirmed" | "delete-confirmed" as action:
+            return await selection.perform(visit, action.removesuffix("-confirmed"))
+    raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 
 async def show_flow(visit: Visit) -> web.Response:
@@ -43,9 +97,11 @@ async def show_flow(visit: Visit) -> web.Response:
 
 
 async def show_consumers(visit: Visit) -> web.Response:
-    """List the consumers that hold leases, and their filters."""
-    found = await visit.get(path_of(visit.path_params["queue"], "holders"))
-    return await visit.render("queue_consumers.html", **await _summary(visit), **found)
+    """List the consumers that wait for messages or hold leases, and their filters."""
+    name = visit.path_params["queue"]
+    found = await visit.get(path_of(name, "holders"))
+    waiting = await visit.get_from_leader(path_of(name, "waiting")) if visit.level >= 8 else None
+    return await visit.render("queue_consumers.html", **await _summary(visit), **found, waiting=waiting)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
@@ -62,12 +118,20 @@ async def _summary(visit: Visit) -> dict[str, Any]:
         queues, stuck = Queues(), StuckWork()  # the leader has supplied the rest of the page
     # GET /v1/problems lists only ten queues per kind of problem, so it might omit this one.
     found = problems_of(queues, name, now_ms, stuck)
-    problems = msgspec.to_builtins([problem_out(each) for each in found])
-    return {"queue": queue, "problems": problems, "flow": await read_charts(visit, path_of(name, "flow"))}
+    target, is_dead_letter_queue = queues.by_name.get(queue["settings"]["dead_letter_queue"]), name in queues.sources
+    counts = {state: queue[state] for state in STATES}
+    return {
+        "queue": queue,
+        "counts": {"dead": sum(counts.values())} if is_dead_letter_queue else counts,
+        "is_dead_letter_queue": is_dead_letter_queue,
+        "dead_elsewhere": None if target is None else (target.queue, queues.count(target, "dead")),
+        "problems": msgspec.to_builtins([problem_out(each) for each in found]),
+        "flow": await read_charts(visit, path_of(name, "flow"), is_dead_letter_queue=is_dead_letter_queue),
+    }
 
 
 PAGES = (
-    Page("/console/queues/{queue}", show),
+    Page("/console/queues/{queue}", show, post),
     Page("/console/queues/{queue}/flow", show_flow),
     Page("/console/queues/{queue}/consumers", show_consumers),
 )

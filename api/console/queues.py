@@ -6,17 +6,20 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import repeat
+from math import inf
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
+from trimaran.api.access.rights import Right
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview import flow
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
-from trimaran.api.overview.queue_table import Queues, visible_queues
+from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 
@@ -24,20 +27,18 @@ PAGE = 100
 SPARK_EVERY = 3
 """A sparkline uses every third sample: 30 points are enough for its width."""
 SPARK_HEIGHT = 90
-SORTS: dict[str, Callable[[QueueInfo], Any]] = {
-    "ready": lambda queue: queue.ready,
-    "leased": lambda queue: queue.leased,
-    "delayed": lambda queue: queue.delayed,
-    "dead": lambda queue: queue.dead,
-    "oldest": lambda queue: -queue.oldest_ms if queue.oldest_ms else float("-inf"),
-    "bytes": lambda queue: queue.bytes,
+SORTS: dict[str, Callable[[Queues, QueueInfo], Any]] = {
+    **{state: partial(Queues.count, state=state) for state in STATES},
+    "oldest": lambda queues, queue: -queue.oldest_ms if queue.oldest_ms and queues.count(queue, "ready") else -inf,
+    "bytes": lambda _, queue: queue.bytes,
 }
 RATE_SORTS: dict[str, Direction] = {"in": "came", "out": "went"}
-KINDS: dict[str, tuple[str, Callable[[QueueInfo], object]]] = {
-    "": ("all", lambda queue: True),
-    "busy": ("with messages", lambda queue: queue.ready or queue.leased or queue.delayed or queue.dead),
-    "idle": ("ready, but none leased", lambda queue: queue.ready and not queue.leased),
-    "dead": ("with dead letters", lambda queue: queue.dead),
+KINDS: dict[str, tuple[str, Callable[[Queues, QueueInfo], object]]] = {
+    "": ("all", lambda _, queue: True),
+    "busy": ("with messages", lambda _, queue: queue.ready or queue.leased or queue.delayed or queue.dead),
+    "idle": ("ready, but none leased", lambda queues, queue: queues.count(queue, "ready") and not queue.leased),
+    "dead": ("with dead letters", SORTS["dead"]),
+    "paused": ("paused", lambda _, queue: queue.settings.paused),
 }
 
 
@@ -50,7 +51,9 @@ async def show(visit: Visit) -> web.Response:
     history, found = visit.request.app[flow.HISTORY], queues.containing(name.strip().lower())
     if only:
         is_selected = KINDS[only][1]
-        found = [index async for batch in in_batches(found) for index in batch if is_selected(queues.all[index])]
+        found = [
+            index async for batch in in_batches(found) for index in batch if is_selected(queues, queues.all[index])
+        ]
     found = await _sorted(queues, found, sort, is_descending, history)
     number = params.get("page", "1")
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
@@ -66,6 +69,8 @@ async def show(visit: Visit) -> web.Response:
     return await visit.render(
         "queues.html",
         shown=shown.values(),
+        queues=queues,
+        may_read=visit.may(Right.READ),
         rates={} if rates is None else {queue.queue: rates.get(series, Rates()) for series, queue in shown.items()},
         sparks={} if rates is None else await _sparks(history, shown),
         found=len(found),
@@ -93,7 +98,7 @@ async def _sorted(
             return indexes
         values = map(sums.get, queues.series, repeat(0))
     elif sort in SORTS:
-        values = map(SORTS[sort], queues.all)
+        values = map(partial(SORTS[sort], queues), queues.all)
     else:
         return indexes[::-1] if is_descending else indexes
     column = [value async for batch in in_batches(values) for value in batch]

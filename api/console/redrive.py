@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
@@ -13,22 +14,38 @@ from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.queries.reason_types import reason_type
 
 GROUPS_MAX = 50
-"""The maximum number of reasons shown, most frequent first. Reasons that contain an id can number in the thousands."""
+"""The maximum number of reasons shown, most frequent first."""
+
+
+def grouping(visit: Visit) -> str:
+    """Return the field by which dead letters are grouped. A redrive can select a type of reason only from level 8."""
+    return "reason_type" if visit.level >= 8 else "reason"
+
+
+def reason_link(visit: Visit, dead: dict[str, Any]) -> dict[str, str]:
+    """Return the parameters of this page that select the group of a dead letter."""
+    by = grouping(visit)
+    return {
+        "reason": dead["reason"] if by == "reason" else reason_type(dead["reason"]),
+        "from": dead["queue"],
+        "by": by,
+    }
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the reasons, the tasks, and a preview for the selected reason."""
     queue, params = visit.path_params["queue"], visit.request.query
     reason, source = params.get("reason"), params.get("from", "")
-    found = await visit.get(path_of(queue, "dead-letters"))
+    found = await visit.get(path_of(queue, "dead-letters"), group_by=grouping(visit))
     tasks = (await visit.get(path_of(queue, "redrive")))["tasks"]
     preview, may_move = None, visit.may(Right.MANAGE)  # a refused preview would appear in the audit log
     if found["groups"] and may_move and not visit.is_stale:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
             preview = await visit.call(
-                "POST", path_of(queue, "redrive"), {"dry_run": True, **_reason_filter(reason, source)}
+                "POST", path_of(queue, "redrive"), {"dry_run": True, **_reason_filter(reason, source, _field(params))}
             )
     return await visit.render(
         "redrive.html",
@@ -38,13 +55,20 @@ async def show(visit: Visit) -> web.Response:
         tasks=tasks,
         reason=reason,
         source=source,
+        by=_field(params),
+        group_by=grouping(visit),
+        is_running=any(task["state"] == "running" for task in tasks),
         preview=preview,
         may_move=may_move,
     )
 
 
-def _reason_filter(reason: str | None, source: str) -> dict[str, Any]:
-    return {} if reason is None else {"filter": {"dead": {"reason": [reason], "queue": [source]}}}
+def _field(given: Mapping[str, str]) -> str:
+    return "reason_type" if given.get("by") == "reason_type" else "reason"
+
+
+def _reason_filter(reason: str | None, source: str, field: str) -> dict[str, Any]:
+    return {} if reason is None else {"filter": {"dead": {field: [reason], "queue": [source]}}}
 
 
 def _reason(form: dict[str, str]) -> str | None:
@@ -61,7 +85,7 @@ async def post(visit: Visit) -> web.Response:
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
         if not form.get("beyond"):
             limit["last_id"] = read_number(form, "last_id")
-        await visit.call("POST", path, _reason_filter(_reason(form), form.get("from", "")) | limit)
+        await visit.call("POST", path, _reason_filter(_reason(form), form.get("from", ""), _field(form)) | limit)
         return visit.redirect(here, "redriving")
     if not task.isdecimal():
         raise invalid("task", "this is not a task number", "Go back and use one of the page's buttons.")

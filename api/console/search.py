@@ -8,6 +8,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.overview.queue_table import visible_queues
 
 _MESSAGE_REFERENCE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)
 
@@ -26,7 +27,8 @@ async def show(visit: Visit) -> web.Response:
         return visit.redirect(f"/console/queues/{quote(one['queue'], safe='')}/messages/{one['message_id']}")
     if text in queues and not (messages or others):
         return visit.redirect(f"/console/queues/{quote(text, safe='')}")
-    return await visit.render("search.html", text=text, found=found)
+    dead_letter_queues = (await visible_queues(visit.request)).sources if messages else {}
+    return await visit.render("search.html", text=text, found=found, dead_letter_queues=dead_letter_queues)
 
 
 PAGES = (Page("/console/search", show),)

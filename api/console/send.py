@@ -10,7 +10,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.console.forms import read_number
-from trimaran.api.console.message import DELAYS
+from trimaran.api.console.message import DELAYS, read_settings
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 
@@ -25,16 +25,17 @@ async def show(visit: Visit) -> web.Response:
     queue, like = visit.path_params["queue"], visit.request.query.get("like", "")
     message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
+    target = _target(queue, message)
     return await visit.render(
         "send.html",
         queue=queue,
-        target=_target(queue, message),
+        target=target,
         like=like,
         body=message["body"],
         is_editable=_is_editable(message["body"]),
         attributes=json.dumps(attributes, ensure_ascii=False, indent=2) if attributes else "",
         fields={name: message.get(name, "") for name in ("key", "group")},
-        priority=message.get("priority", 0),
+        priority=None if (await read_settings(visit, target)).groups else message.get("priority", 0),
         delays=DELAYS,
     )
 

@@ -7,35 +7,23 @@ only the edited settings, and detecting that another user changed one of them in
 from __future__ import annotations
 
 import json
-from typing import Any, Literal, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
 from aiohttp import web
 
 from trimaran.api.console.display import formatting
+from trimaran.api.console.display import setting_fields as fields
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
-from trimaran.api.input.queue_settings import parse_queue_setting
 from trimaran.api.native.queues import check_settings
 from trimaran.storage.settings import QueueSettings
 
-_DEFAULTS = msgspec.structs.asdict(QueueSettings())
-_CHOICES = {
-    field.name: ("false", "true") if field.type is bool else get_args(field.type)
-    for field in msgspec.structs.fields(QueueSettings)
-    if field.type is bool or get_origin(field.type) is Literal
-}
-_EXAMPLES = {
-    "backoff": '{"base_ms": 1000}',
-    "rate": '{"messages": 10}',
-    "group_rate": '{"messages": 10}',
-    "dead_letters_from": '["orders"]',
-    "tags": '{"team": "shop"}',
-}
 _CHANGED = "settings-changed"
-_UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
+_NOT_FOR_FIFO = ("overflow", "ageing_ms")
+_NEW_IN_LEVEL_8 = ("paused", "delete_unused_after_ms")
 
 
 class Difference(NamedTuple):
@@ -53,18 +41,38 @@ async def show(visit: Visit) -> web.Response:
 
 async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | None = None) -> web.Response:
     current = _texts(queue["settings"])
+    typed = current | _edited(visit.form)
+    for name in fields.PARTS:
+        typed |= {part: visit.form.get(part, text) for part, text in fields.part_texts(name, typed[name]).items()}
     return await visit.render(
         "settings.html",
         200 if problem is None else problem.status,
         queue=queue,
         current=current,
-        typed=current | _edited(visit.form),
-        defaults=_texts(_DEFAULTS),
-        meanings=formatting.meanings(),
-        choices=_CHOICES,
-        examples=_EXAMPLES,
+        typed=typed,
+        defaults=_texts(fields.DEFAULTS),
+        meanings=_meanings(),
+        groups=fields.GROUPS,
+        part_labels=fields.PARTS,
+        choices=fields.CHOICES,
+        placeholders=fields.placeholders(),
+        locked=_locked(visit, queue["settings"]),
         problem=None if problem is None else problem.document,
     )
+
+
+def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
+    """Return the settings that cannot be changed now, each with the reason unless its description has it."""
+    locked = {"fifo": ""}
+    if settings["fifo"]:
+        locked |= dict.fromkeys(_NOT_FOR_FIFO, "Not available for a FIFO queue.")
+    if visit.level < 8:
+        locked |= dict.fromkeys(_NEW_IN_LEVEL_8, "Available when the upgrade is finished.")
+    return locked
+
+
+def _meanings() -> dict[str, str]:
+    return {each: meaning for names, meaning in formatting.meanings() for each in names}
 
 
 async def post(visit: Visit) -> web.Response:
@@ -78,22 +86,21 @@ async def post(visit: Visit) -> web.Response:
     if do == "edit":
         return await _show_form(visit, queue)
     try:
-        differences = _differences(queue, visit.form)
+        differences = _differences(queue, fields.join_parts(visit.form))
         saved = await _save(visit, name, differences) if do == "save" else None
     except Problem as problem:
         if problem.slug == _CHANGED:
             queue = await visit.get(path_of(name))  # base the next review on the current settings
         return await _show_form(visit, queue, problem)
-    meanings = {each: meaning for names, meaning in formatting.meanings() for each in names}
     return await visit.render(
-        "settings_diff.html", queue=queue, differences=differences, meanings=meanings, saved=saved
+        "settings_diff.html", queue=queue, differences=differences, meanings=_meanings(), saved=saved
     )
 
 
 async def _save(visit: Visit, name: str, differences: list[Difference]) -> Any:
     """Set the new values if the old ones are still current, in one atomic step. Raises `Problem`."""
-    old = {each.name: _value(each.name, each.old) for each in differences}
-    new = {each.name: _value(each.name, each.new) for each in differences}
+    old = {each.name: fields.value_of(each.name, each.old) for each in differences}
+    new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     try:
         return await visit.call("PATCH", path_of(name), new | {"instead_of": old})
     except Problem as problem:
@@ -108,45 +115,27 @@ def _changed(detail: str) -> Problem:
 
 
 def _edited(form: dict[str, str]) -> dict[str, str]:
-    return {name: form[name] for name in _DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
+    return {name: form[name] for name in fields.DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
 
 
 def _differences(queue: dict[str, Any], form: dict[str, str]) -> list[Difference]:
     """Return the form's changes. Raises `Problem` if a value is invalid, or another user has changed it."""
-    wanted = {name: _value(name, text) for name, text in _edited(form).items()}
+    wanted = {name: fields.value_of(name, text) for name, text in _edited(form).items()}
     settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)
+    if (problem := fields.range_problem(settings)) is not None:
+        raise problem
     check_settings(queue["queue"], settings)
     current, new = _texts(queue["settings"]), _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
     for each in differences:
         if current[each.name] not in (each.old, each.new):  # it equals the new value if the form was submitted twice
-            raise _changed(f"Another user set {each.name} to {current[each.name] or 'none'} in the meantime.")
+            theirs = fields.in_words(each.name, current[each.name])
+            raise _changed(f"Another user set {each.name} to {theirs} in the meantime.")
     return [each for each in differences if each.old != each.new]
 
 
 def _texts(settings: dict[str, Any]) -> dict[str, str]:
-    return {name: _text(name, value) for name, value in settings.items()}
-
-
-def _text(name: str, value: Any) -> str:
-    """Format a value so that `_value` parses it back exactly."""
-    if value is None or value == {} == _DEFAULTS[name]:
-        return ""
-    if name.endswith("_ms") and value:
-        return next(f"{value // size} {unit}" for unit, size in _UNITS.items() if value % size == 0)
-    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
-
-
-def _value(name: str, text: str) -> Any:
-    text = text.strip()
-    if not text:
-        return _DEFAULTS[name]
-    if name == "dead_letter_queue":  # form values are unquoted, so even null is a queue name
-        return text
-    try:
-        return parse_queue_setting(name, text)
-    except ValueError as error:
-        raise invalid(name, str(error), "Correct the value.") from None
+    return fields.texts_of({name: fields.canonical(name, value) for name, value in settings.items()})
 
 
 async def _destroy(visit: Visit, name: str) -> web.Response:

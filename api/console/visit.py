@@ -7,7 +7,7 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
@@ -23,7 +23,7 @@ from trimaran.api.access.authentication import GRANT, authorize_and_handle
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey, Need, Right
 from trimaran.api.console.access import SignInNeededError, authenticate
-from trimaran.api.console.display import formatting
+from trimaran.api.console.display import formatting, setting_fields
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
@@ -97,6 +97,20 @@ class Visit:
         """Whether the visitor has a right. Pages use this to hide buttons that would be refused."""
         return GRANT in self.request and self.request[GRANT].allows(Need(right))
 
+    def sees(self, name: str | None) -> bool:
+        """Whether `name` is set, and the visitor's key covers it."""
+        return name is not None and GRANT in self.request and self.request[GRANT].sees(name)
+
+    @cached_property
+    def level(self) -> int:
+        """The cluster's level. Pages offer nothing that needs a higher one."""
+        return self.request.app[CLIENT].status().level
+
+    async def browse(self, queue: str, **params: object) -> Any:
+        """List a queue's messages. During an upgrade the leader may not know this query, but this node does."""
+        read = self.get if self.level >= 8 else self.read_local
+        return await read(path_of(queue, "browse"), **params)
+
     async def get(self, path: str, **params: object) -> Any:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
         found = await self.get_from_leader(path, **params)
@@ -116,10 +130,13 @@ class Visit:
         """Read from the API using this node's own replica."""
         return await self._call("GET", path, {**params, "consistency": "local"})
 
-    async def call(self, method: str, path: str, document: object = None, **headers: str) -> Any:
-        """Send a request to the API under the form's idempotency key, so that a resubmitted form takes effect once."""
+    async def call(self, method: str, path: str, document: object = None, *, part: str = "", **headers: str) -> Any:
+        """Send a request to the API under the form's idempotency key, so that a resubmitted form takes effect once.
+
+        `part` distinguishes several requests for one form.
+        """
         if once := self.form.get("once"):
-            headers["Idempotency-Key"] = once
+            headers["Idempotency-Key"] = f"{once}-{part}" if part else once
         return await self._call(method, path, {}, document, headers)
 
     async def _call(
@@ -165,12 +182,14 @@ class Visit:
             .generate(
                 **context,
                 here=self.request.path,
+                here_again=str(self.request.rel_url.without_query_params("done")),
                 params=self.request.query,
                 cluster=cluster,
                 leader=None if is_outage else cluster.shards[0].leader,
                 key=self.key,
                 may=self.may,
-                done=CONFIRMATIONS.get(self.request.query.get("done", "")),
+                sees=self.sees,
+                done=None if self.request.method == "POST" else CONFIRMATIONS.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,
                 idempotency_key=secrets.token_urlsafe(12),
             )
@@ -197,6 +216,8 @@ CONFIRMATIONS = {
     "sent": "Sent. This is the new message.",
     "retried": "The dead letter is back in its source queue, with its attempts reset.",
     "created": "Queue created.",
+    "queue-paused": "Queue paused. Messages that are leased can still be acked.",
+    "queue-resumed": "Queue resumed.",
     "purged": "Queue purged.",
     "deleted": "Queue deleted.",
     "redriving": "Redrive started.",
@@ -284,6 +305,6 @@ def _templates() -> Environment:
         lstrip_blocks=True,
         finalize=formatting.visible,
     )
-    found.filters |= formatting.FILTERS
+    found.filters |= formatting.FILTERS | {"in_words": setting_fields.in_words, "with_unit": setting_fields.with_unit}
     found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
     return found

@@ -80,7 +80,8 @@ async def _change(
     except ChangeRefusedError as refused:
         status, title, remedy = MEMBERSHIP_REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
-    add_details(request, Detail("address", old, address or None))
+    if old or address:
+        add_details(request, Detail("address", old, address or None))
     return respond(request, MemberOut(name, address or UNSET))
 
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 
 import structlog
 
+from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured
 from trimaran.api.overview.queue_table import Queues, QueueTables
 from trimaran.cluster.client.client import ClusterClient
@@ -56,16 +57,22 @@ class FlowRecorder:
             return  # catching up would look like a burst of messages, and scarce disk space belongs to the queues
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
-        combined = (0, 0, 0, 0)
+        queues, combined = Queues(), (0, 0, 0, 0)
         skipped_ids = await self._skipped_ids()
-        async for series, queue in self._queues():
+        async for series, queue in self._queues(queues):
             totals[series] = came, went = _totals(queue, skipped_ids)
             came_before, went_before = (before or {}).get(series, (0, 0))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):
                 measured[series] = row
-                combined = combined[0] + row[0], combined[1] + row[1], combined[2] + row[2], max(combined[3], row[3])
+        async for batch in in_batches(zip(queues.series, queues.all, strict=True)):
+            for series, queue in batch:
+                if series in measured:
+                    came, went, ready, oldest_s = measured[series]
+                    if queue.queue in queues.sources:  # dead letters are no backlog
+                        ready = oldest_s = 0
+                    combined = combined[0] + came, combined[1] + went, combined[2] + ready, max(combined[3], oldest_s)
         covered_ms = max(1, round(1000 * (monotonic_s - self._last_s)))
         self._totals, self._last_s = totals, monotonic_s
         if before is not None:
@@ -76,8 +83,9 @@ class FlowRecorder:
         status = (await self._client.read_local(GetBackupStatus(), timeout_ms=1000 * STEP_S)).outcome
         return status.restore.first_id - 1 if isinstance(status, BackupStatus) and status.restore else 0
 
-    async def _queues(self) -> AsyncIterator[tuple[int, QueueInfo]]:
-        after, queues = "", Queues()
+    async def _queues(self, queues: Queues) -> AsyncIterator[tuple[int, QueueInfo]]:
+        """Yield all queues with their series, and add them to `queues`."""
+        after = ""
         while True:
             response = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
             if not isinstance(response.outcome, QueueList):

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from operator import attrgetter
 from typing import Generic, TypeVar
 
@@ -40,6 +41,7 @@ TABLES_MAX = 16
 """The maximum number of cached tables. Keys with the same queue patterns share one."""
 BUSIEST = 5
 """The number of queues in `Queues.busiest`."""
+STATES = ("ready", "leased", "delayed", "dead")
 _T = TypeVar("_T")
 
 
@@ -60,17 +62,17 @@ class Queues:
         """The names of the source queues of each dead-letter queue."""
         self.at_risk: list[QueueInfo] = []
         """The queues that have dead letters, a dead-letter queue or a size limit."""
-        self.busiest: list[QueueInfo] = []
-        self.total = dict.fromkeys(("ready", "leased", "delayed", "dead"), 0)
+        self._busiest: list[QueueInfo] = []
+        self._total = dict.fromkeys(STATES, 0)
         self.add(queues)
 
     def add(self, queues: Sequence[QueueInfo]) -> None:
         """Append the next page of queues."""
         self.all += queues
         self.series += map(series_of, queues)
-        self.busiest = sorted([*self.busiest, *queues], key=attrgetter("ready"), reverse=True)[:BUSIEST]
-        for state in self.total:
-            self.total[state] += sum(map(attrgetter(state), queues))
+        self._busiest = sorted([*self._busiest, *queues], key=attrgetter("ready"), reverse=True)[:BUSIEST]
+        for state in STATES:
+            self._total[state] += sum(map(attrgetter(state), queues))
         for queue in queues:
             name, settings = queue.queue, queue.settings
             self.by_name[name] = queue
@@ -79,6 +81,28 @@ class Queues:
                 self.sources.setdefault(settings.dead_letter_queue, []).append(name)
             if queue.dead or settings.dead_letter_queue or settings.messages_max or settings.bytes_max:
                 self.at_risk.append(queue)
+
+    def count(self, queue: QueueInfo, state: str) -> int:
+        """Return a queue's count as the console shows it: all messages in a dead-letter queue are dead."""
+        if queue.queue not in self.sources:
+            return int(getattr(queue, state))
+        return queue.ready + queue.leased + queue.delayed + queue.dead if state == "dead" else 0
+
+    @cached_property
+    def total(self) -> dict[str, int]:
+        """The sums of `count` by state. Like `busiest`, it is valid only after the last page was added."""
+        targets = [self.by_name[name] for name in self.sources if name in self.by_name]
+        moved = {state: sum(map(attrgetter(state), targets)) for state in STATES}
+        total = {state: self._total[state] - moved[state] for state in STATES}
+        return total | {"dead": total["dead"] + sum(moved.values())}
+
+    @cached_property
+    def busiest(self) -> list[QueueInfo]:
+        """The queues with the most ready messages, other than dead-letter queues."""
+        if any(queue.queue in self.sources for queue in self._busiest):
+            others = (queue for queue in self.all if queue.ready and queue.queue not in self.sources)
+            return heapq.nlargest(BUSIEST, others, key=attrgetter("ready"))
+        return self._busiest
 
     def containing(self, part: str) -> Sequence[int]:
         """Return the indexes in `all` of the queues whose names contain `part`, which must be lowercase."""

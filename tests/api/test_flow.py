@@ -60,7 +60,7 @@ async def test_flow_counts_dead_letters_but_not_purges(recorded: Recorded, monke
     await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", 10)})
     await recorded.step()
     last = [(await samples(recorded, path))[-1][:3] for path in (JOBS, "/v1/queues/dead", "/v1")]
-    assert last == [(0, 1, 20), (1, 0, 10), (1, 1, 30)]
+    assert last == [(0, 1, 20), (1, 0, 10), (1, 1, 20)], "dead letters are not ready in the total"
     await ask(node, "POST", f"{JOBS}/purge")
     await recorded.step()
     assert (await samples(recorded))[-1] == (0,) * 5

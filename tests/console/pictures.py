@@ -22,6 +22,7 @@ from unittest.mock import patch
 from tests.api.fake_client import Gateway
 from tests.api.keys import keyed_gateway
 from tests.console import browser
+from trimaran import __version__
 from trimaran.api.overview.flow_history import STEP_S, FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.cluster.client.problems import FindingTracker, find_problems
@@ -34,6 +35,7 @@ PICTURES = {
     "overview": ("?span=2h", "light"),
     "queues": ("/queues?sort=ready&down=1", "light"),
     "flow": ("/queues/orders/flow?span=2h", "dark"),
+    "messages": ("/queues/payments-dead", "light"),
     "message": ("/queues/payments-dead/messages/1", "dark"),
     "dead-letters": ("/dead-letters/payments-dead", "light"),
     "cluster": ("/cluster", "light"),
@@ -68,7 +70,11 @@ async def pay(node: Gateway) -> None:
 
 async def fail_payments(node: Gateway) -> None:
     """Nack the payments that are ready."""
-    for count, reason in ((3, "the card has expired"), (9, "the bank did not answer in 10 s")):
+    for count, reason in (
+        (3, "CardError('the card has expired')"),
+        (5, "TimeoutError('the bank did not answer in 10.2 s')"),
+        (4, "TimeoutError('the bank did not answer in 10.4 s')"),
+    ):
         taken = await ask(node, "POST", "/v1/queues/payments/receive", {"max": count, "consumer": "payer-2"})
         failed = {"receipts": [message["receipt"] for message in taken["messages"]], "reason": reason}
         await ask(node, "POST", "/v1/queues/payments/nack", failed | {"delay_ms": MINUTE_MS})
@@ -102,7 +108,8 @@ def lose_a_node(node: Gateway) -> None:
     """Report the third node as unreachable."""
     index, now_ms = node.client.store.last_index, node.client.now_ms
     scrub = ScrubReport(ended_ms=now_ms - 95 * MINUTE_MS)
-    nodes = [NodeStatus(f"n{each}", f"10.0.0.{each}:7800", True, held_index=index, scrub=scrub) for each in (1, 2)]
+    known: dict[str, Any] = {"held_index": index, "scrub": scrub, "release": __version__, "level_max": LEVEL_MAX}
+    nodes = [NodeStatus(f"n{each}", f"10.0.0.{each}:7800", True, **known) for each in (1, 2)]
     nodes.append(NodeStatus("n3", "10.0.0.3:7800", False, held_index=index - 212))
     shard = ShardStatus(0, "n2", 4, index, index)
     node.client.status = lambda: Status("n1", nodes, [shard], level=LEVEL_MAX)  # type: ignore[method-assign]

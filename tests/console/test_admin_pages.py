@@ -119,7 +119,7 @@ async def test_membership_changes_work_and_are_audited() -> None:
         assert "safe to stop no" in page.text
         assert "Scrub started" in (await visitor.send("/cluster", page.form(do="scrub"))).text
         await visitor.send("/cluster", page.form(do="add") | {"member": "n4", "address": "127.0.0.1:9"})
-        await visitor.send("/cluster", page.form(do="remove") | {"member": "n2"})
+        await visitor.send("/cluster", {"do": "remove", "member": "n2"})
         for name in ("", "..", "a/b", "{x}"):
             assert (await visitor.send("/cluster", {"do": "remove", "member": name})).status == 400
         assert visitor.node.client.changed == [("add", "n4", "127.0.0.1:9"), ("remove", "n2", "")]

@@ -17,6 +17,7 @@ PAGES = (
     "",
     "/queues",
     "/queues/jobs",
+    "/queues/dead",
     "/queues/jobs?contains=alert",
     "/queues/jobs/flow",
     "/queues/jobs/consumers",
@@ -85,7 +86,14 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
             await tab.press("7", "Enter")
             await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
             found[answer] = await faults(tab)
+        await tab.go(f"{url}/queues/dead")
+        for answer in ("retry 1 message?", "Retried 1 of 1"):
+            await tab.run("document.querySelector('th.pick input')?.click()")
+            await tab.run("document.querySelector('#page form:not(.inline) .main').click()")
+            await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
+            found[answer] = await faults(tab)
         await tab.go(f"{url}/access")
+
         assert "Revoke" in await tab.run("document.body.innerText")
         found["keys"] = await faults(tab)
     assert {path: wrong for path, wrong in found.items() if wrong} == {}
@@ -139,6 +147,31 @@ async def test_live_updates_keep_the_focus(chromium: Browser) -> None:
         visitor.node.client.has_leader = False
         await tab.run("refresh()")
         assert "no leader" in await tab.run("document.querySelector('header').textContent")
+
+
+async def test_live_updates_keep_the_selection_and_open_folds(chromium: Browser) -> None:
+    async with visited() as visitor, chromium.tab() as tab:
+        url = f"http://127.0.0.1:{visitor.node.port}/console"
+        await send(visitor.node, "jobs", *"abcd")
+        await tab.go(f"{url}/queues/jobs")
+        await tab.run("document.querySelector('[name=\"m.4\"]').click()")
+        shift_click = "new MouseEvent('click', {shiftKey: true, bubbles: true})"
+        await tab.run(f"document.querySelector('[name=\"m.2\"]').dispatchEvent({shift_click})")
+        await send(visitor.node, "jobs", "unseen")
+        await tab.run("refresh()")
+        assert "3 selected" in await tab.run("document.body.innerText")
+        for answer in ("delete 3 messages?", "Deleted 3 of 3"):
+            await tab.run("document.querySelector('#page .danger').click()")
+            await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
+        left = (await ask(visitor.node, "GET", "/v1/queues/jobs/messages"))["messages"]
+        assert [each["body"] for each in left] == ["a", "unseen"]
+        for count, name in enumerate(("mails", "orders"), 2):
+            await ask(visitor.node, "PUT", f"/v1/queues/{name}", {})
+            await send(visitor.node, name, "x")
+            if count == 2:
+                await tab.go(url)
+                await tab.run("document.querySelector('.fold summary').click()")
+        await tab.until("refresh().then(() => document.querySelector('.fold[open]')?.innerText.includes('3 queues'))")
 
 
 async def test_live_updates_report_an_unreachable_node(chromium: Browser) -> None:

@@ -305,6 +305,7 @@ async def test_queue_list_is_sorted_filtered_and_paged_on_the_server(monkeypatch
             page = await visitor.get(f"/queues?{query}")
             return [each.partition('"')[0] for each in page.source.split('class="name" href="/console/queues/')[1:]]
 
+        assert await shown("only=paused") == []
         assert await shown("") == ["boats", "jobs"]
         assert await shown("page=2") == ["oars", "ships"]
         assert await shown("sort=ready&down=1") == ["oars", "boats"]

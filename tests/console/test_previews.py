@@ -81,7 +81,7 @@ async def test_settings_changed_during_save_are_not_overwritten(
         assert page.form(**{"was.lease_ms": f"{lease_ms // 1000} s"})
 
 
-@pytest.mark.parametrize("typed", [{"lease_ms": "soon"}, {"lease_ms": "9 d"}, {"attempts_max": "many"}, {"rate": "{"}])
+@pytest.mark.parametrize("typed", [{"lease_ms": "soon"}, {"lease_ms": "9 d"}, {"attempts_max": "many"}, {"tags": "{"}])
 async def test_invalid_setting_is_named_and_the_input_is_kept(typed: dict[str, str]) -> None:
     async with visited() as visitor:
         page = await review(visitor, **typed, delay_ms="1 s")

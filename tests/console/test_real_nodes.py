@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
 from pathlib import Path
+from typing import Any
 
 import pytest
+from aiohttp import ClientSession
 
+from tests.api.keys import basic
 from tests.console.browser import Browser
+from tests.console.visitor import Page
 from tests.processes.nodes import Cluster, eventually
 
 pytestmark = pytest.mark.processes
@@ -39,3 +45,36 @@ async def test_live_page_follows_a_failover_and_the_loss_of_the_majority(chromiu
         await shows("after the failover")
         # The browser logs every error response, and some are expected while nodes are being killed.
         tab.errors[:] = [each for each in tab.errors if "Failed to load resource" not in each]
+
+
+async def test_waiting_consumers_resources_and_key_usage_cover_all_nodes(tmp_path: Path) -> None:
+    async with Cluster(tmp_path) as cluster:
+        leader = await cluster.leader()
+        own, other = (name for name in cluster.nodes if name != leader)
+        first = await cluster.ok(leader, "POST", "/v1/keys", {"roles": ["admin"]})
+        admin = {"Authorization": basic(first["id"], first["secret"])}
+        key = await cluster.ok(leader, "POST", "/v1/keys", {"roles": ["consumer"]}, **admin)
+        await cluster.ok(leader, "PUT", "/v1/queues/jobs", {}, **admin)
+        poll = {"consumer": "packer", "max": 7, "wait_ms": 20_000}
+        consumer = {"Authorization": basic(key["id"], key["secret"])}
+        polling = asyncio.create_task(cluster.ok(other, "POST", "/v1/queues/jobs/receive", poll, **consumer))
+
+        async def waiting() -> Any:
+            return (await cluster.ok(own, "GET", "/v1/queues/jobs/waiting", **admin))["waiting"]
+
+        async def last_used() -> Any:
+            return (await cluster.ok(own, "GET", f"/v1/keys/{key['id']}", **admin))["last_used"]
+
+        (found,) = await eventually(waiting, "the long poll is listed")
+        assert (found["consumer"], found["receives"], found["messages"]) == ("packer", 1, 7)
+        async with ClientSession(f"{cluster.nodes[own].url}/console/", headers=admin) as http:
+            assert "packer" in await (await http.get("queues/jobs/consumers")).text()
+            page = Page(200, {}, await (await http.get("cluster")).text())
+            assert len(re.findall(r"disk [\d.]+ [MGT]iB free.*? memory [\d.]+ MiB", page.text)) == 3
+        await cluster.ok(leader, "POST", "/v1/queues/jobs/messages", {"body": "x"}, **admin)
+        await polling
+        assert await waiting() == []
+        used = await eventually(last_used, "the use on another node is known")
+        cluster.nodes[other].kill()
+        assert await last_used() == used
+        assert (await cluster.ok(own, "GET", "/v1/keys", **admin))["silent"] == [other]

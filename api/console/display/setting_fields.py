@@ -1,0 +1,186 @@
+"""The fields of the settings form: their groups and labels, and the conversion between values and text with units.
+
+Each setting has one canonical text, which `value_of` parses back exactly. A backoff or a rate is edited in one field
+for each of its parts, and its canonical text is JSON.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Literal, get_args, get_origin
+
+import msgspec
+
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.input.queue_settings import parse_queue_setting
+from trimaran.storage.settings import Backoff, QueueSettings, Rate, out_of_range
+
+DEFAULTS = msgspec.structs.asdict(QueueSettings())
+CHOICES = {
+    field.name: ("false", "true") if field.type is bool else get_args(field.type)
+    for field in msgspec.structs.fields(QueueSettings)
+    if field.type is bool or get_origin(field.type) is Literal
+} | {"backoff.kind": ("none", "fixed", "exponential")}
+GROUPS = {
+    "Delivery": {"lease_ms": "Lease", "delay_ms": "Delay", "wait_ms": "Long polling", "paused": "Paused"},
+    "Retries and dead letters": {
+        "attempts_max": "Maximum attempts",
+        "backoff": "Backoff",
+        "dead_letter_queue": "Dead-letter queue",
+        "dead_letters_from": "Allowed source queues",
+    },
+    "Retention": {
+        "retention_ms": "Retention",
+        "on_expiry": "On expiry",
+        "history_ms": "Message history",
+        "delete_unused_after_ms": "Delete when unused for",
+    },
+    "Size limits": {
+        "body_bytes_max": "Maximum body size",
+        "messages_max": "Maximum messages",
+        "bytes_max": "Maximum total size",
+        "overflow": "When full",
+    },
+    "Rate and concurrency": {
+        "rate": "Rate limit",
+        "group_rate": "Rate limit per group",
+        "concurrency_max": "Concurrency",
+        "group_concurrency_max": "Concurrency per group",
+        "single_active": "Single active consumer",
+    },
+    "Order": {"fifo": "FIFO", "fair": "Fair groups", "ageing_ms": "Priority ageing"},
+    "Deduplication": {
+        "dedup_window_ms": "Window",
+        "dedup_by": "Deduplicate by",
+        "dedup_scope": "Scope",
+        "dedup_max": "Maximum ids",
+    },
+    "Labels": {"tags": "Tags", "sqs": "SQS attributes"},
+}
+"""The label of each setting, by section. A test checks that no setting is missing."""
+_RATE_PARTS = {"messages": "messages", "per_ms": "per", "burst": "burst"}
+PARTS = {
+    "backoff": {"kind": "kind", "base_ms": "first delay", "max_ms": "longest delay", "jitter_percent": "jitter, %"},
+    "rate": _RATE_PARTS,
+    "group_rate": _RATE_PARTS,
+}
+"""The labels of the parts of compound settings. The first part switches the setting on."""
+NO_QUEUES = "(none)"
+"""The text of an empty list of queues. An empty field means that any queue is allowed."""
+_EMPTY_HINTS = {"dead_letter_queue": "none", "dead_letters_from": "any queue, or names with commas"}
+_EMPTY_HINTS |= {"tags": 'e.g. {"team": "shop"}', "rate.messages": "no limit", "group_rate.messages": "no limit"}
+_TYPES: dict[str, type[Backoff | Rate]] = {"backoff": Backoff, "rate": Rate, "group_rate": Rate}
+_TIME_UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
+_SIZE_UNITS = {"TiB": 2**40, "GiB": 2**30, "MiB": 2**20, "KiB": 2**10, "GB": 10**9, "MB": 10**6, "kB": 1000, "B": 1}
+
+
+def texts_of(settings: dict[str, Any]) -> dict[str, str]:
+    """Return the canonical text of each setting."""
+    return {name: text_of(name, value) for name, value in settings.items()}
+
+
+def text_of(name: str, value: Any) -> str:
+    """Format a value in the largest unit that is exact."""
+    if value is None or value == {} == DEFAULTS.get(name):
+        return ""
+    if isinstance(value, list):
+        return ", ".join(value) or NO_QUEUES
+    units = _TIME_UNITS if name.endswith("_ms") else _SIZE_UNITS if "bytes" in name else None
+    if units and isinstance(value, int) and value:
+        return next(f"{value // size} {unit}" for unit, size in units.items() if value % size == 0)
+    return str(value) if isinstance(value, str) else json.dumps(value, sort_keys=True)
+
+
+def value_of(name: str, text: str) -> Any:
+    """Parse the text of a setting. Raises `Problem`."""
+    text = text.strip()
+    if not text:
+        return DEFAULTS[name]
+    if name == "dead_letter_queue":  # form values are unquoted, so even null is a queue name
+        return text
+    if name == "dead_letters_from":
+        return [] if text == NO_QUEUES else text.replace(",", " ").split()
+    value = _parse(name, text, is_number=type(DEFAULTS[name]) is int)
+    if isinstance(DEFAULTS[name], dict) and not isinstance(value, dict):
+        raise invalid(name, "this is not a JSON object", 'Write it as {"team": "shop"}.')
+    return value
+
+
+def _parse(name: str, text: str, *, is_number: bool) -> Any:
+    try:
+        value = parse_queue_setting(name, text)
+    except ValueError as error:
+        raise invalid(name, str(error), "Correct the value.") from None
+    if is_number and type(value) is not int:
+        raise invalid(name, f"{text[:40]!r} is not a whole number", "Correct the value.")
+    return value
+
+
+def part_texts(name: str, text: str) -> dict[str, str]:
+    """Return the fields of a compound setting's parts, for its canonical text. They are empty if it is not set."""
+    try:
+        parts = msgspec.structs.asdict(msgspec.json.decode(text, type=_TYPES[name]))
+    except (msgspec.MsgspecError, RecursionError):
+        parts = dict.fromkeys(PARTS[name]) | ({"kind": "none"} if name == "backoff" else {})
+    return {f"{name}.{part}": text_of(part, value) for part, value in parts.items()}
+
+
+def join_parts(form: dict[str, str]) -> dict[str, str]:
+    """Return the form with the canonical text of each compound setting that it has in parts. Raises `Problem`."""
+    joined = dict(form)
+    for name, labels in PARTS.items():
+        first = next(iter(labels))
+        if name in form or f"{name}.{first}" not in form:
+            continue
+        typed = {part: text for part in labels if (text := form.get(f"{name}.{part}", "").strip())}
+        if typed.get(first, "none") == "none":
+            if typed.keys() - {first} and not form.get(f"was.{name}"):
+                raise invalid(f"{name}.{first}", "this is needed for the other fields", "Set it, or clear them.")
+            joined[name] = ""
+            continue
+        parts = {part: _parse(f"{name}.{part}", text, is_number=part != "kind") for part, text in typed.items()}
+        defaults = _part_defaults(name)
+        joined[name] = text_of(name, {part: value for part, value in parts.items() if value != defaults.get(part)})
+    return joined
+
+
+def canonical(name: str, value: Any) -> Any:
+    """Omit the parts of a compound value that are at their defaults, which the API does only for some."""
+    if name not in PARTS or not isinstance(value, dict):
+        return value
+    return {part: each for part, each in value.items() if each != _part_defaults(name).get(part)}
+
+
+def _part_defaults(name: str) -> dict[str, Any]:
+    return {field.name: field.default for field in msgspec.structs.fields(_TYPES[name]) if not field.required}
+
+
+def placeholders() -> dict[str, str]:
+    """Return the hint that each field shows while it is empty: usually its default."""
+    parts = {f"{name}.{part}": text_of(part, value) for name in PARTS for part, value in _part_defaults(name).items()}
+    return texts_of(DEFAULTS) | parts | _EMPTY_HINTS
+
+
+def in_words(name: str, text: str) -> str:
+    """Describe the canonical text of a setting for a list of changes."""
+    if name not in PARTS or not text.startswith("{"):
+        return text or "none"
+    first, *rest = part_texts(name, text).values()
+    if name != "backoff":
+        return f"{first} per {rest[0]}" + (f", bursts of {rest[1]}" if rest[1] != "0" else "")
+    return f"{first}, {rest[0] if first == 'fixed' else f'{rest[0]} to {rest[1]}'}, {rest[2]} % jitter"
+
+
+def with_unit(text: str, name: str) -> str:
+    """Format a value of the audit log, whose name gives its unit."""
+    if text.isascii() and text.isdecimal() and name != "at_ms" and "." not in name:
+        return text_of(name, int(text))
+    return in_words(name, text)
+
+
+def range_problem(settings: QueueSettings) -> Problem | None:
+    """Return the problem for the first setting outside its limits, which it states with units."""
+    if (wrong := out_of_range(settings)) is None:
+        return None
+    name, lowest, highest = wrong
+    return invalid(name, f"from {text_of(name, lowest)} to {text_of(name, highest)} is allowed", "Correct the value.")

@@ -1,0 +1,106 @@
+"""Retry or delete the selected rows of a message list: first a confirmation, then a report of each result."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, NamedTuple
+
+from aiohttp import web
+
+from trimaran.api.console.visit import Visit, path_of
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.cluster.client.errors import ClusterError
+
+SELECTED_MAX = 100
+_FIELD = re.compile(r"m\.([1-9][0-9]{0,14})", re.ASCII)
+"""A selected message. In a confirmation, the field's value is the step that was shown for it."""
+_UNKNOWN = "The cluster did not confirm it. It may have taken effect: open the message before you try again."
+
+
+class Row(NamedTuple):
+    """A selected message. `step` is "redrive", "now" or "delete", or empty if `note` says why it is skipped."""
+
+    message_id: int
+    message: dict[str, Any] | None
+    step: str
+    note: str = ""
+
+
+class Result(NamedTuple):
+    """The result for one message: "done", "failed", "unknown" or "not tried". `moved_to` is its new place."""
+
+    message_id: int
+    status: str
+    note: str = ""
+    moved_to: dict[str, Any] | None = None
+
+
+def is_dead_letter(message: dict[str, Any], queue: str) -> bool:
+    """Whether a message was dead-lettered, in this queue or in another one."""
+    return "dead" in message and (message["state"] == "dead" or message["dead"]["queue"] != queue)
+
+
+def why_no_retry(visit: Visit, message: dict[str, Any], queue: str) -> str:
+    """Return why a message cannot be retried; empty if it can."""
+    if message["state"] == "leased":
+        return "It is leased."
+    if not is_dead_letter(message, queue):
+        return "" if message["state"] == "delayed" else "It is ready already."
+    if visit.level < 8:
+        return "Until the upgrade is finished, dead letters can only be redriven by reason."
+    return "" if visit.sees(message["dead"]["queue"]) else "Your key does not cover its source queue."
+
+
+def _selected(visit: Visit) -> dict[int, str]:
+    found = {int(match[1]): value for name, value in visit.form.items() if (match := _FIELD.fullmatch(name))}
+    if len(found) > SELECTED_MAX:
+        raise invalid("$", f"more than {SELECTED_MAX} messages are selected", "Go back and select fewer.")
+    return found
+
+
+async def confirm(visit: Visit, action: str) -> web.Response:
+    """Show the selected messages as they are now, and what `action` will do with each."""
+    queue, rows = visit.path_params["queue"], []
+    for message_id in _selected(visit):
+        page = await visit.browse(queue, cursor=f"0-{message_id + 1}", limit=1)
+        message = next((each for each in page["messages"] if each["message_id"] == message_id), None)
+        if message is None:
+            rows.append(Row(message_id, None, "", "It is no longer in the queue."))
+        elif action == "delete":
+            rows.append(Row(message_id, message, "delete"))
+        elif note := why_no_retry(visit, message, queue):
+            rows.append(Row(message_id, message, "", note))
+        else:
+            rows.append(Row(message_id, message, "redrive" if is_dead_letter(message, queue) else "now"))
+    return await visit.render("selection.html", queue=queue, action=action, rows=rows, is_dead_letter=is_dead_letter)
+
+
+async def perform(visit: Visit, action: str) -> web.Response:
+    """Perform the confirmed steps, oldest message first, and report each result. A cluster error stops the rest."""
+    queue, results = visit.path_params["queue"], list[Result]()
+    steps = sorted(_selected(visit).items())
+    if not {step for _, step in steps} <= ({"delete"} if action == "delete" else {"redrive", "now"}):
+        raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
+    is_stopped = False
+    for message_id, step in steps:
+        if is_stopped:
+            results.append(Result(message_id, "not tried", "The cluster is unavailable."))
+            continue
+        try:
+            results.append(Result(message_id, "done", moved_to=await _perform(visit, queue, message_id, step)))
+        except Problem as problem:
+            results.append(Result(message_id, "failed", problem.document["detail"]))
+        except ClusterError as error:
+            is_stopped = True
+            status, note = ("unknown", _UNKNOWN) if error.outcome == "unknown" else ("failed", f"{error.detail}.")
+            results.append(Result(message_id, status, note))
+    return await visit.render("selection_result.html", queue=queue, action=action, results=results)
+
+
+async def _perform(visit: Visit, queue: str, message_id: int, step: str) -> Any:
+    path, part = path_of(queue, "messages", message_id), str(message_id)
+    if step == "redrive":
+        return await visit.call("POST", f"{path}/retry", part=part)
+    if step == "now":
+        return await visit.call("PATCH", path, {"delay_ms": 0}, part=part)
+    return await visit.call("DELETE", path, part=part)
