@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from cyclopts import App, Parameter
 
-from trimaran.api.console.formatting import size
+from trimaran.api.console.display.formatting import size
 from trimaran.api.http.times import timestamp
 from trimaran.cli.backup.options import ClusterId, KeyFile, Location, Plain, find_catalogs, reported
 from trimaran.cli.backup.restore import restore, verify

@@ -15,7 +15,7 @@ import msgspec
 import uvloop
 from cyclopts import Parameter
 
-from trimaran.api.console.formatting import size
+from trimaran.api.console.display.formatting import size
 from trimaran.api.http.times import timestamp
 from trimaran.cli.backup.options import (
     ConfigFile,
