@@ -102,6 +102,11 @@ def check_text(text: str, bytes_max: int, field: str, *, empty: bool = False) ->
         raise invalid(field, f"must have {least} to {bytes_max} bytes in UTF-8", remedy, bytes_max)
 
 
+def has_options(message: OptionsIn) -> bool:
+    """Whether any option of a message is given."""
+    return bool(_given(message) != _NONE)
+
+
 def read_runs(messages: Sequence[OptionsIn], fields: Iterable[str]) -> list[Run]:
     """Group consecutive messages with equal options into runs. Returns [] if none has options. Raises `Problem`."""
     given = list(map(_given, messages))

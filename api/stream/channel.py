@@ -46,6 +46,8 @@ class Channel(asyncio.Protocol, ABC):
         self.encoding, self._settings = encoding, settings
         self.is_open = self.is_congested = False
         self.in_flight = self._in_flight_bytes = 0
+        self.may_hold_acks = True
+        """Cleared once the stream has subscribed to a queue in which an ack can make another message available."""
         self.heard_s = time.monotonic()
         self._input, self._output = reservation.sibling(), reservation.sibling()
         self._reader = Reader(UNCOUNTED_BYTES)
@@ -106,7 +108,8 @@ class Channel(asyncio.Protocol, ABC):
         """Count a request as finished. The next flush releases its memory and continues reading."""
         self.in_flight -= 1
         self._in_flight_bytes -= body_bytes + REQUEST_OVERHEAD_BYTES
-        self._schedule_flush()
+        if self._input.size or self._reader.buffer:
+            self._schedule_flush()
 
     def _is_blocked(self) -> bool:
         return (
@@ -181,7 +184,7 @@ class Channel(asyncio.Protocol, ABC):
     def check_silence(self, now_s: float) -> None:
         """Ping a client that has been silent, and close the stream if it stays so."""
         intervals = (now_s - self.heard_s) * 1000 / PING_INTERVAL_MS
-        if intervals >= SILENT_INTERVALS_MAX and not self._is_blocked():
+        if intervals >= SILENT_INTERVALS_MAX and self._was_pinged and not self._is_blocked():
             detail = f"The client sent nothing, not even a pong, for {SILENT_INTERVALS_MAX * PING_INTERVAL_MS} ms."
             self.close(CloseCode.SILENT, violation(CloseCode.SILENT, detail).problem)
         elif intervals >= 1 and not self._was_pinged:

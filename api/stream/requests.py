@@ -35,7 +35,7 @@ class _Kind:
         self.in_json, self.packed = in_json, packed or in_json
 
 
-_KINDS: dict[type[frames.Request], _Kind] = {
+KINDS: dict[type[frames.Request], _Kind] = {
     frames.Send: _Kind("send", "/v1/queues/{}/messages", 201, send.SendIn, send.PackedSendIn),
     frames.Publish: _Kind("publish", "/v1/topics/{}/messages", 201, publish.PublishIn, publish.PackedPublishIn),
     frames.Ack: _Kind("ack", "/v1/queues/{}/ack", 200, settle.AckIn),
@@ -44,31 +44,24 @@ _KINDS: dict[type[frames.Request], _Kind] = {
 }
 
 
-def start_request(caller: Caller, channel: Channel, frame: frames.Request, bytes_max: int) -> None:
-    """Run a request in a task, which writes the response. `bytes_max` is the node's size limit for a request."""
-    body = bytes(frame.body)  # a copy, so that a slow request does not keep its whole message in memory
-    channel.begin_request(len(body))
-    options = frame.options or _NO_OPTIONS
-    caller.start(_respond(caller, channel, _KINDS[type(frame)], frame.id, frame.name, body, options, bytes_max))
-
-
-async def _respond(
+async def respond(
     caller: Caller,
     channel: Channel,
-    kind: _Kind,
+    frame_type: type[frames.Request],
     frame_id: int,
     name: str,
     body: bytes,
-    options: frames.Options,
-    bytes_max: int,
+    options: frames.Options | None = None,
 ) -> None:
+    """Run a request that the channel counts as in flight, and write its response."""
+    kind, options = KINDS[frame_type], options or _NO_OPTIONS
     started_s = time.monotonic()
     try:
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
         if not caller.is_current():
             await caller.refresh()
-        work = _execute(caller, channel.encoding.form, kind, name, body, options, bytes_max)
+        work = _execute(caller, channel.encoding.form, kind, name, body, options)
         document = await caller.traced(kind.route, work, options.traceparent, options.tracestate)
     except Exception as error:
         channel.write("error", frame_id, caller.refuse(kind.route, error, started_s))
@@ -80,11 +73,9 @@ async def _respond(
         channel.end_request(len(body))
 
 
-async def _execute(
-    caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.Options, bytes_max: int
-) -> object:
+async def _execute(caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.Options) -> object:
     check_queue(name, kind.resource, kind.resource)
-    if len(body) > (limit := min(bytes_max, kind.in_json.encoded_bytes_max)):
+    if len(body) > (limit := min(caller.request_bytes_max, kind.in_json.encoded_bytes_max)):
         raise too_large(limit)
     wanted = kind.in_json if form == JSON else kind.packed
     if len(body) <= INLINE_BYTES:

@@ -14,10 +14,9 @@ from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_queue, parse, too_large
 from trimaran.api.native.receive import receive_of
 from trimaran.api.stream import frames
-from trimaran.api.stream.acks import add_to_batch
+from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
-from trimaran.api.stream.requests import start_request
 from trimaran.api.stream.subscriptions import Source, Subscription, join_pool
 from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
@@ -81,8 +80,8 @@ class Stream(Channel):
                 if self._streams.is_closing:
                     error = ClusterError("not_done", SHUTTING_DOWN)
                     self.write("error", frame.id, caller.refuse("STREAM", error, time.monotonic()))
-                elif type(frame) is not frames.Ack or not add_to_batch(caller, self, frame):
-                    start_request(caller, self, frame, self._settings.request_bytes_max)
+                else:
+                    start_request(caller, self, frame)
             elif type(frame) is frames.Subscribe:
                 self._subscribe(caller, frame)
             else:
@@ -147,8 +146,10 @@ class Stream(Channel):
         else:
             caller.meter.record_request(SUBSCRIBE, 200, time.monotonic() - started_s)
             self.write("ok", subscription.id, {})
+            if settings.groups or settings.concurrency_max or settings.single_active:
+                self.may_hold_acks = False
             if subscription.is_active:
-                join_pool(caller, subscription, source, may_share=not (settings.fifo or settings.fair))
+                join_pool(caller, subscription, source, may_share=not settings.groups)
         finally:
             self.end_request(body_bytes)
 

@@ -5,8 +5,11 @@ import pytest
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.validated_requests import ask, send
-from tests.stream.peer import JSON, MSGPACK, bodies, connect, counts, receipts, until
+from tests.stream.peer import JSON, MSGPACK, bodies, connect, counts, receipts, streams_of, until
+from trimaran.api.stream import callers
 from trimaran.api.stream.frames import LIMITS
+from trimaran.storage.operations.required_level import level_of
+from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 
 both = pytest.mark.parametrize("subprotocol", [JSON, MSGPACK])
@@ -31,6 +34,7 @@ async def test_stream_sends_delivers_and_settles(node: Gateway, subprotocol: str
             assert response == {"results": [{"receipt": message["receipt"], "status": status}]}
         [again] = await peer.messages(1, 1)
         assert (again["body"], again["attempt"]) == ("ü", 2)
+    assert max(map(level_of, node.client.asked)) <= 7, "streams work during an upgrade"
 
 
 async def test_stream_carries_bytes_in_both_encodings(node: Gateway) -> None:
@@ -155,5 +159,55 @@ async def test_stream_acks_of_one_message_become_one_operation_with_separate_res
 async def test_stream_finishes_requests_that_precede_the_close(node: Gateway) -> None:
     async with connect(node) as peer:
         await peer.write(["send", 0, "jobs", {"body": "last"}])
-    await until(lambda: not node._server._streams._tasks)
+    await until(lambda: not streams_of(node)._tasks)
     assert await counts(node) == (1, 0)
+
+
+async def test_stream_sends_of_one_message_become_one_operation_with_separate_ids(node: Gateway) -> None:
+    sent = [{"body": "a"}, {"messages": [{"body": "b"}, {"body": "c"}]}, {"body": "d"}, {"body": "e", "priority": 1}]
+    async with connect(node) as peer:
+        await peer.write(*(["send", number, "jobs", body] for number, body in enumerate(sent, 1)))
+        responses = [(await peer.take(number, "ok"))[1]["messages"] for number in (1, 2, 3, 4)]
+    assert [[each["message_id"] for each in response] for response in responses] == [[1], [2, 3], [4], [5]]
+    assert [each.count for each in node.client.asked if isinstance(each, Send)] == [4, 1]
+
+
+async def test_stream_send_that_is_refused_does_not_fail_the_others_of_its_batch(node: Gateway) -> None:
+    await ask(node, "PUT", "/v1/queues/small", {"body_bytes_max": 1024})
+    sent = [{"body": "a"}, {"body": "b" * 2000}, {}, {"body": 1}, {"body": "c"}]
+    async with connect(node) as peer:
+        await peer.write(*(["send", number, "small", body] for number, body in enumerate(sent, 1)))
+        responses = [await peer.take(number, "ok", "error") for number in range(1, 6)]
+        assert [payload.get("field", kind) for kind, payload in responses] == ["ok", "$.body", "$.body", "$.body", "ok"]
+        assert [stream.in_flight for stream in streams_of(node).open] == [0]
+    assert await counts(node, "small") == (2, 0)
+
+
+async def test_stream_batch_with_an_unknown_outcome_is_not_repeated(node: Gateway) -> None:
+    async with connect(node) as peer:
+        node.client.fails_with = unknown()
+        await peer.write(*(["send", number, "jobs", {"body": "a"}] for number in (1, 2)))
+        assert [(await peer.take(number, "error"))[1]["outcome"] for number in (1, 2)] == ["unknown"] * 2
+    assert [each.count for each in node.client.asked if isinstance(each, Send)] == [2]
+
+
+@pytest.mark.parametrize(("settings", "is_held"), [({}, True), ({"concurrency_max": 5}, False)])
+@pytest.mark.parametrize("is_released_by_send", [True, False])
+async def test_stream_ack_without_an_id_waits_for_a_send_unless_it_frees_a_message(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, settings: dict, is_held: bool, is_released_by_send: bool
+) -> None:
+    monkeypatch.setattr(callers, "ACK_HOLD_S", 3600)
+    await ask(node, "PUT", "/v1/queues/q", settings)
+    async with connect(node) as peer:
+        await peer.subscribe(1, "q")
+        await peer.call("send", "q", {"body": "a"})
+        await peer.write(["ack", 0, "q", receipts(await peer.messages(1, 1))])
+        [stream] = streams_of(node).open
+        await until(lambda: stream.caller._held_acks or isinstance(node.client.asked[-1], Ack))
+        assert await counts(node, "q") == (0, is_held)
+        if is_released_by_send:
+            await peer.call("send", "jobs", {"body": "b"})
+        elif is_held:
+            stream.caller._hold_timer._run()
+        await until(lambda: not stream.in_flight)
+        assert await counts(node, "q") == (0, 0)
