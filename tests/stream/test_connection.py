@@ -249,7 +249,7 @@ async def test_silent_client_is_pinged_and_then_closed(node: Gateway) -> None:
             await peer.socket.pong()
             await until(lambda: stream.heard_s > heard_s)  # noqa: B023
         await streams.check_silence(time.monotonic() + 46)
-        assert stream.is_open, "the gateway itself may have stalled, so a ping comes first"
+        assert (await peer.socket.receive()).type is WSMsgType.PING, "the gateway itself may have stalled"
         await streams.check_silence(time.monotonic() + 49)
         assert (await peer.closed())[0] == 4408
 
