@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.problems import problem_out
@@ -24,7 +25,11 @@ async def show(visit: Visit) -> web.Response:
     problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
     resources = await client.resources(timeout_ms=RESOURCES_TIMEOUT_MS)
     return await visit.render(
-        "cluster.html", problems=problems, resources=resources, stoppable=stoppable_nodes(client.status())
+        "cluster.html",
+        problems=problems,
+        resources=resources,
+        meter=visit.request.app[METER],
+        stoppable=stoppable_nodes(client.status()),
     )
 
 

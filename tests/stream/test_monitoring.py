@@ -1,4 +1,4 @@
-"""Streams in metrics and traces."""
+"""Streams in metrics, traces and the console."""
 
 from tests.api.fake_client import Gateway
 from tests.monitoring.test_spans import WAITED, parent, traced
@@ -43,3 +43,11 @@ async def test_traces_show_stream_requests_and_the_wait_of_pushed_messages() -> 
     ]
     assert sent.attributes["messaging.destination.name"] == "orders"
     assert refused.attributes["error.type"] == "queue-not-found"
+
+
+async def test_console_shows_open_streams_and_subscriptions(node: Gateway) -> None:
+    async with connect(node) as peer:
+        await peer.subscribe(1, "jobs")
+        await peer.subscribe(2, "jobs")
+        page = await (await node.http.get("/console/cluster")).text()
+    assert "Open streams on gateway-0 of n1: 1. Their subscriptions: 2." in page
