@@ -78,6 +78,8 @@ def test_advance_time_does_not_rerun_a_running_task():
         slow.enqueue()
         assert started.wait(20)
         client.advance_time(timedelta(days=1))
+        (message,) = client.queue("tasks").peek()
         release.set()
+        assert (message["state"], message["attempts"]) == ("leased", 1)
         client.run_until_idle()
     assert len(runs) == 1

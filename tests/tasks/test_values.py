@@ -232,7 +232,8 @@ VALUES = st.recursive(
 )
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@pytest.mark.extended
+@settings(max_examples=500, deadline=None, derandomize=True)
 @given(VALUES)
 def test_unannotated_value_arrives_intact(value):
     assert repr(as_argument(Any, value)) == repr(value)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import Counter
 from contextlib import suppress
@@ -15,7 +16,7 @@ from trimaran import Conflict, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.tasks.signature import read_body
-from trimaran.tasks.workflows import builder
+from trimaran.tasks.workflows import builder, steps
 from trimaran.testing import InMemoryCluster
 
 
@@ -87,6 +88,21 @@ async def test_group_calls_back_once_with_the_results_in_order(size, monkeypatch
         assert Counter(name for name, _ in t.runs) == Counter(add=size, same=1)
         assert await (await group.aenqueue()).result(timeout=200) == list(range(size))
         await assert_cleans_up(client)
+
+
+async def test_group_calls_back_once_if_all_arrivals_are_handled_at_the_same_time(monkeypatch):
+    app, t = shop()
+    arrive, barrier = steps._arrive, asyncio.Barrier(3)
+
+    async def together(*arguments):
+        await barrier.wait()
+        await arrive(*arguments)
+
+    monkeypatch.setattr(steps, "_arrive", together)
+    async with InMemoryCluster(app) as client:
+        job = await app.group([t.same.bind(1)] * 3).then(t.total).aenqueue()
+        await client.run_until_idle()
+        assert (await job.result(timeout=0), len(await client.enqueued(t.total))) == (3, 1)
 
 
 async def test_workflows_nest():

@@ -29,8 +29,10 @@ class RunningTask(Aliased):
         retry: The retry policy. A task that runs other functions, each with its own policy, can replace it.
     """
 
-    def __init__(self, message: AsyncMessage[str], retry: RetryPolicy, limits: AttemptLimits) -> None:
-        self.retry, self._limits = retry, limits
+    def __init__(
+        self, message: AsyncMessage[str], retry: RetryPolicy | None = None, limits: AttemptLimits | None = None
+    ) -> None:
+        self.retry, self._limits = retry or RetryPolicy(), limits or AttemptLimits()
         self._message, self._loop = message, asyncio.get_running_loop()
         self.id, self.attempt, self.key = message.id, message.attempt, message.key
         self.queue, self.sent_at = message.queue.name, message.sent_at
