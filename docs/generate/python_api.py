@@ -57,6 +57,8 @@ def _member(name: str, value: Any) -> Iterator[str]:
         yield fenced(f"{name} = " + re.sub(r"(\w+\.)+", "", repr(value)), "python")
     elif isinstance(value, type):
         yield from _class(value)
+    elif not callable(value):  # A marker, which its class documents.
+        yield from _docstring(value.__doc__)
     else:
         yield from _function(name, inspect.unwrap(value))
 

@@ -21,12 +21,13 @@ T = TypeVar("T")
 
 
 class _Previous:
+    """In a chain, the argument that stands for the previous step's result: `resize.bind(PREVIOUS, width=720)`."""
+
     def __repr__(self) -> str:
         return "PREVIOUS"
 
 
 PREVIOUS: Any = _Previous()
-"""In a chain, the argument that stands for the result of the previous step: `resize.bind(PREVIOUS, width=720)`."""
 
 
 class TaskOptions(Options, total=False):
