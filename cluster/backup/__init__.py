@@ -1,6 +1,7 @@
 """Backup and restore. A backup is the snapshot that a lagging follower would receive, stored as objects.
 
     destination, s3         a directory or a bucket
+    space                   leaving the node's disk enough free space
     objects                 compression, encryption and integrity of one object
     catalog                 the objects' names, and the manifests that describe restore points
     feed, connection        the backup process's view of the cluster, and its real connections

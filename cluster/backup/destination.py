@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Protocol
 
 from trimaran.cluster.backup.errors import BackupError
+from trimaran.cluster.backup.space import SpaceCheck, no_check
 from trimaran.storage.base.disk import sync_directory
 from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.log.preallocation import is_disk_full
@@ -43,8 +44,8 @@ class Destination(Protocol):
 class Directory:
     """Implements `Destination` in a directory, which is created with the first object."""
 
-    def __init__(self, root: Path) -> None:
-        self._root = root
+    def __init__(self, root: Path, check_space: SpaceCheck = no_check) -> None:
+        self._root, self._check_space = root, check_space
         self.location = str(root)
 
     @contextmanager
@@ -66,9 +67,10 @@ class Directory:
         return self._write(path, content, replace=False)
 
     def _write(self, path: str, content: bytes, *, replace: bool) -> bool:
-        file = self._root / path
+        file = self._root.absolute() / path
         with self._explained("write", path):
             new_folders = [folder for folder in file.parents if not folder.exists()]
+            self._check_space(file.parents[len(new_folders)], len(content))
             is_written = write_atomically(file, content, replace=replace)
             for folder in new_folders:
                 sync_directory(folder.parent)

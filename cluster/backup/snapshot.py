@@ -19,6 +19,7 @@ from isal.isal_zlib import crc32
 from trimaran.cluster.backup.catalog import OBJECT_BYTES, BodiesRef, Progress, Snapshot, Uploads
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
 from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.backup.space import SpaceCheck
 from trimaran.cluster.network.wire import BackupSnapshotRequest, BackupSnapshotResponse
 from trimaran.cluster.raft.messages import Message, SnapshotRequest
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
@@ -67,9 +68,12 @@ def _spool_errors() -> Iterator[None]:
 class _Installer:
     """Implements `SnapshotTarget` and `SnapshotInstaller`. Raises `BackupError`, which the receiver passes on."""
 
-    def __init__(self, uploads: Uploads, after: int, state_file: IO[bytes], bodies_file: IO[bytes]) -> None:
+    def __init__(
+        self, uploads: Uploads, after: int, check_space: SpaceCheck, state_file: IO[bytes], bodies_file: IO[bytes]
+    ) -> None:
         """The bodies up to the entry `after` are in the destination already."""
         self._uploads, self._state_file, self._bodies_file = uploads, state_file, bodies_file
+        self._check_space = check_space
         self.checkpoint_index = self.bodies_upto = after
         self.min_snapshot_index = 0
         self.uploaded: list[tuple[int, int, str]] = []
@@ -105,7 +109,7 @@ class _Installer:
 
     def _spool(self, bodies: BodyBatch) -> None:
         offset = sum(self._spooled[-1][2:]) if self._spooled else 0
-        _write(self._bodies_file, offset, bodies.data)
+        self._write(self._bodies_file, offset, bodies.data)
         self._spooled.append(_Spooled(bodies.after, bodies.upto, offset, len(bodies.data)))
 
     def begin_state(self, size: int) -> None:
@@ -116,7 +120,14 @@ class _Installer:
             self._state_file.truncate(0)
 
     def write(self, offset: int, data: bytes) -> None:
-        _write(self._state_file, offset, data)
+        self._write(self._state_file, offset, data)
+
+    def _write(self, file: IO[bytes], offset: int, data: bytes) -> None:
+        with _spool_errors():
+            self._check_space(Path(tempfile.gettempdir()), len(data))
+            written = 0
+            while written < len(data):
+                written += os.pwrite(file.fileno(), memoryview(data)[written:], offset + written)
 
     def state_parts(self) -> Iterator[tuple[int, bytes]]:
         """Yield the spooled state in parts, with their offsets."""
@@ -166,13 +177,6 @@ class _Installer:
         raise AssertionError("only a follower discards bodies")
 
 
-def _write(file: IO[bytes], offset: int, data: bytes) -> None:
-    with _spool_errors():
-        written = 0
-        while written < len(data):
-            written += os.pwrite(file.fileno(), memoryview(data)[written:], offset + written)
-
-
 def take_snapshot(
     feed: Feed,
     uploads: Uploads,
@@ -181,6 +185,7 @@ def take_snapshot(
     min_index: int,
     now_ms: int,
     keeps_log: bool,
+    check_space: SpaceCheck,
     progress: Progress,
 ) -> Taken:
     """Upload a snapshot that includes the entry `min_index`, and reuses the bodies of `previous`.
@@ -190,7 +195,7 @@ def take_snapshot(
     with ExitStack() as stack:
         with _spool_errors():
             files = [stack.enter_context(tempfile.TemporaryFile(buffering=0)) for _ in range(2)]
-        installer = _Installer(uploads, previous.index if previous is not None else 0, *files)
+        installer = _Installer(uploads, previous.index if previous is not None else 0, check_space, *files)
         source = _receive(feed, installer, min_index, keeps_log, progress)
         state_paths = []
         for offset, part in installer.state_parts():

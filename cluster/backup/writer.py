@@ -35,6 +35,7 @@ from trimaran.cluster.backup.log_tail import LogTail
 from trimaran.cluster.backup.objects import Codec
 from trimaran.cluster.backup.prune import prune
 from trimaran.cluster.backup.snapshot import POLL_S, take_snapshot
+from trimaran.cluster.backup.space import SpaceCheck, no_check
 from trimaran.cluster.network.wire import BackupLogRequest, BackupLogResponse
 
 FULL_INTERVAL_MS = 7 * 86_400_000
@@ -45,6 +46,7 @@ LEADER_TIMEOUT_S = 10.0
 
 REQUEST_TIMEOUT_S = 5.0
 LOG_POLL_S = 1.0
+LOG_RETRY_S = 5.0
 LOG_POINT_S = 10.0
 """Interval between log points. None is written while the log does not grow."""
 
@@ -74,9 +76,18 @@ class Listener(NamedTuple):
 class Writer:
     """Writes the backups of the cluster behind `feed`."""
 
-    def __init__(self, feed: Feed, destination: Destination, codec: Codec, plan: Plan, listener: Listener) -> None:
+    def __init__(
+        self,
+        feed: Feed,
+        destination: Destination,
+        codec: Codec,
+        plan: Plan,
+        listener: Listener,
+        check_space: SpaceCheck = no_check,
+    ) -> None:
+        """`check_space` guards the temporary files."""
         self._feed, self._destination, self._codec = feed, destination, codec
-        self._plan, self._listener = plan, listener
+        self._plan, self._listener, self._check_space = plan, listener, check_space
         self._token = secrets.token_hex(8)
         self._request_numbers = count(1)
         self._catalog = Catalog(destination, codec, "")
@@ -84,28 +95,39 @@ class Writer:
         """The number of the newest point, or None until the destination has been read."""
         self._source = ""
         """The replica that retains the log for this process."""
+        self._kept_after: int | None = None
+        """The index after which it was last asked to retain the log."""
 
     def run(self) -> None:
         """Take snapshots until `StoppedError` or `PermanentError` is raised. Other failures are retried."""
         feed, backoff_s = self._feed, RETRY_S[0]
-        due_s = feed.monotonic()
         while True:
+            due_s, has_failed = feed.monotonic() + self._plan.every_ms / 1000, False
             try:
-                if (begun_s := feed.monotonic()) >= due_s:
-                    self.snapshot()
-                    due_s, backoff_s = begun_s + self._plan.every_ms / 1000, RETRY_S[0]
-                if not self._plan.follows:
-                    self._wait_until(due_s)
-                elif not self.follow(due_s):
-                    due_s = feed.monotonic() + LOG_POLL_S
-                    self._listener.on_warning("no node has the log after the last point: taking a new snapshot")
-                    self._wait_until(due_s)
+                self.snapshot()
+                backoff_s = RETRY_S[0]
             except PermanentError:
                 raise
             except BackupError as error:
                 self._listener.on_warning(f"{error}. Trying again in {backoff_s:.0f} s")
-                self._wait_until(feed.monotonic() + backoff_s)
-                backoff_s = min(2 * backoff_s, RETRY_S[1])
+                due_s, has_failed, backoff_s = feed.monotonic() + backoff_s, True, min(2 * backoff_s, RETRY_S[1])
+            # The log is followed even while snapshots fail, for example because the nodes lack the space for one.
+            if self._plan.follows and self._number and not self._keep_following(due_s) and not has_failed:
+                self._listener.on_warning("no node has the log after the last point: taking a new snapshot")
+                due_s = feed.monotonic() + LOG_POLL_S
+            self._wait_until(due_s)
+
+    def _keep_following(self, until_s: float) -> bool:
+        """Like `follow`, but retry failures until `until_s`."""
+        while self._feed.monotonic() < until_s:
+            try:
+                return self.follow(until_s)
+            except PermanentError:
+                raise
+            except BackupError as error:
+                self._listener.on_warning(f"the log is not being stored: {error}")
+                self._wait_until(min(until_s, self._feed.monotonic() + LOG_RETRY_S))
+        return True
 
     def _wait_until(self, until_s: float) -> None:
         while (left_s := until_s - self._feed.monotonic()) > 0:
@@ -153,7 +175,8 @@ class Writer:
                     f"the release on {', '.join(view.outdated)} cannot serve backups: upgrade every node to "
                     f"{__version__} or later. Until then, copy the data directory of a stopped node"
                 )
-            response = self._request_log(view.leader, 0, 0, None) if view.leader in view.sources else None
+            kept_after = self._kept_after if view.leader == self._source else None
+            response = self._request_log(view.leader, 0, 0, kept_after) if view.leader in view.sources else None
             if response is not None and response.is_current and view.cluster:
                 break
             if feed.monotonic() > deadline_s:
@@ -189,6 +212,7 @@ class Writer:
             min_index=leader.applied_index,
             now_ms=leader.clock_ms,
             keeps_log=self._plan.follows,
+            check_space=self._check_space,
             progress=self._listener.progress,
         )
         path = uploads.add("snapshots", msgspec.json.encode(snapshot), snapshot.index)
@@ -250,6 +274,7 @@ class Writer:
         feed, point = self._feed, self._read_newest()
         if point is None or point.number != self._number:
             return False
+        self._use_source(self._source)
         recorded_s = feed.monotonic()
         while feed.monotonic() < until_s:
             tail = LogTail(self._catalog, point)
@@ -292,17 +317,23 @@ class Writer:
         view, has_gap = self._feed.view(), False
         if view.cluster not in ("", self._catalog.cluster):  # the node was restored or recovered meanwhile
             return None
+        self._kept_after = tail.previous.shards[0].index
         for node in sorted(view.sources, key=lambda name: name != self._source):
-            response = self._request_log(node, tail.index, OBJECT_BYTES, tail.previous.shards[0].index)
+            response = self._request_log(node, tail.index, OBJECT_BYTES, self._kept_after)
             if response is not None and response.entries is not None:
                 if node != self._source:
-                    self._feed.send(self._source, BackupLogRequest(0, 0, 0, None))  # releases its log
-                self._source = node
+                    self._use_source(node)
                 return response
             has_gap |= response is not None
         if not has_gap:
             raise ClusterUnavailableError(f"no node can send the log; {view.cause}")
         return None
+
+    def _use_source(self, node: str) -> None:
+        """Read the log from `node`, and let all other replicas release theirs."""
+        self._source = node
+        for other in set(self._feed.view().sources) - {node}:
+            self._feed.send(other, BackupLogRequest(0, 0, 0, None))
 
     def _request_log(self, node: str, after: int, size: int, keep_after: int | None) -> BackupLogResponse | None:
         feed, number = self._feed, next(self._request_numbers)

@@ -80,8 +80,8 @@ class BackupSource:
         if isinstance(request, BackupLogRequest):
             reader.log_request, reader.keep_after = request, request.keep_after
             return
-        if request.request.of_state:
-            reader.keep_after = request.request.after if request.keeps_log else None
+        if request.request.of_state and request.keeps_log and reader.keep_after is None:
+            reader.keep_after = request.request.after
         self._sender.on_request(reader.name, request.request, self._monotonic())
 
     def forget(self, connection: object) -> None:

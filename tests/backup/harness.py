@@ -97,13 +97,13 @@ class BackedUpCluster(DiskCluster):
 
     # --- backups ------------------------------------------------------------------------------------------------------
 
-    def writer(self, plan: Plan | None = None, destination: Destination | None = None, key: bytes | None = KEY):
+    def writer(self, plan: Plan | None = None, destination: Destination | None = None, key: bytes | None = KEY, **more):
         """Start a new backup process. The replicas see the previous one disconnect."""
         self._responses.clear()
         for replica in self.replicas.values():
             replica.forget_gateway("backup")
         listener = Listener(lambda point: None, self.warnings.append, lambda step, percent: None)
-        return Writer(self, destination or self.catalog.destination, Codec(key), plan or Plan(), listener)
+        return Writer(self, destination or self.catalog.destination, Codec(key), plan or Plan(), listener, **more)
 
     def back_up(self, **plan) -> Point:
         return self.writer(Plan(**plan)).snapshot()

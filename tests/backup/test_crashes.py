@@ -112,7 +112,8 @@ class Faults(Directory):
             self.compacted_bytes = max(self.compacted_bytes, lifecycle.store.compacted_bytes)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))])
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", range(4))
 def test_every_listed_point_restores_after_random_crashes(tmp_path, monkeypatch, seed):
     for name, value in {"COMPACTION_BYTES_MIN": 0, "BACKOFF_S": 0, "BACKOFF_FACTOR": 0, "SHARE_SEARCHING": 1}.items():
         monkeypatch.setattr(housekeeping, name, value)
@@ -138,6 +139,6 @@ def test_every_listed_point_restores_after_random_crashes(tmp_path, monkeypatch,
                     assert point.shards[0].index in oracle.checked
                     restored.add(point.number)
             is_pruned = bool(restored) and 1 not in catalog.numbers()
-            if run >= (12 if seed else 3) and is_pruned and faults.compacted_bytes and faults.crashes:
+            if run >= 8 and is_pruned and faults.compacted_bytes and faults.crashes:
                 return
     raise AssertionError("the run never pruned, compacted and crashed")

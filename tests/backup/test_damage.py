@@ -13,7 +13,7 @@ from tests.backup.harness import KEY, BackedUpCluster, open_restored, restored_b
 from trimaran.api.http.times import timestamp
 from trimaran.cli.backup import options
 from trimaran.cli.main import run
-from trimaran.cluster.backup import destination, restore, snapshot
+from trimaran.cluster.backup import destination, restore, snapshot, space
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import BackupError
 from trimaran.cluster.backup.objects import KEY_PREFIX, Codec
@@ -228,3 +228,16 @@ def test_backup_to_a_full_disk_leaves_nothing_behind_and_succeeds_later(single, 
             process.snapshot()
     assert [path for path in single.root.rglob("*") if path.is_file()] == single.recorded == []
     assert restored_bodies(tmp_path, single.catalog, process.snapshot()) == sent
+
+
+@pytest.mark.parametrize("place", ["destination", "spool"])
+def test_backup_does_not_fill_the_nodes_disk(single, tmp_path, monkeypatch, place):
+    monkeypatch.setattr(snapshot.tempfile, "tempdir", str(tmp_path))
+    check = space.protecting(single.directory, shutil.disk_usage(single.directory).total)
+    if place == "spool":
+        process = single.writer(check_space=check)
+    else:
+        process = single.writer(destination=destination.Directory(single.root, check))
+    with pytest.raises(BackupError, match="the node uses the same disk, and needs its remaining space; free up"):
+        process.snapshot()
+    check(Path("/proc"), 1)  # another file system

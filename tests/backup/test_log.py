@@ -7,7 +7,7 @@ import pytest
 
 from tests.backup.harness import BackedUpCluster, RestoredCluster, open_restored, restored_bodies
 from trimaran.cluster.backup import writer
-from trimaran.cluster.backup.errors import ClusterUnavailableError, StoppedError
+from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, StoppedError
 from trimaran.cluster.backup.writer import Plan
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import RaiseLevel
@@ -148,3 +148,35 @@ def test_prune_keeps_the_snapshot_and_log_of_the_oldest_wanted_point(single, tmp
     assert single.catalog.numbers() == [5, 6, 7]
     assert len(single.objects("log")) == 1
     assert restored_bodies(tmp_path, single.catalog, single.catalog.point(6)) == sent
+
+
+def test_follow_continues_while_snapshots_fail(single, tmp_path):
+    def fail_after_the_first(directory, size):
+        if single.recorded:
+            sent.extend(single.produce("q"))
+            single.checkpoint()
+            raise BackupError("no space")
+
+    def stop_at_a_log_point():
+        if len(single.catalog.numbers()) > 1:
+            raise StoppedError
+
+    sent, single.on_step = [], stop_at_a_log_point
+    with pytest.raises(StoppedError):
+        single.writer(Plan(every_ms=500, follows=True), check_space=fail_after_the_first).run()
+    assert single.warnings == ["no space. Trying again in 1 s"]
+    assert restored_bodies(tmp_path, single.catalog, newest(single)) == sent != []
+
+
+def test_log_retention_ends_on_a_replica_that_is_no_longer_the_source(three):
+    process, (preferred, other, _) = three.writer(FOLLOW), three.view().sources
+    three.stop(preferred)
+    process.snapshot()
+    assert follow(three, process)
+    assert three.replicas[other].backups.floors()
+    three.start(preferred)
+    three.settle()
+    process.snapshot()
+    assert follow(three, process)
+    three.lifecycles[other].replica.backups._sender.forget("0")  # a transfer expires only after ten seconds
+    assert [name for name, replica in three.replicas.items() if replica.backups.floors()] == [preferred]

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
+from trimaran.cli.main import run
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.objects import Codec
@@ -140,7 +141,7 @@ async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_s
         try:
             assert b"point 1 at" in await process.stderr.readline()
             await cluster.ok("n1", "POST", MESSAGES, {"body": "in the log"})
-            await trimaran("keys", "create", "--role", "admin", "--url", node.url)
+            assert run(["keys", "create", "--role", "admin", "--url", node.url]) == 0
 
             async def needs_a_key() -> bool:
                 return (await cluster.call("n1", "GET", "/v1/queues"))[0] == 401
@@ -161,10 +162,10 @@ async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_s
             if process.returncode is None:
                 process.kill()
 
-        await trimaran("backup", "restore", *backups, "--data", tmp_path / "fork", "--without-keys")
+        assert run(["backup", "restore", *map(str, backups), f"--data={tmp_path}/fork", "--without-keys"]) == 0
         node.argv = [*node.argv[:4], "--data", str(tmp_path / "fork"), "--http", node.url.removeprefix("http://")]
         node.start()
         await cluster.ready("n1")
         assert (await cluster.counts("n1", "q"))["ready"] == 2
-        await trimaran("cluster", "resume", "--yes", "--url", node.url)
+        assert run(["cluster", "resume", "--yes", "--url", node.url]) == 0
         assert list(await drain(cluster, "n1")) == ["in the snapshot", "in the log"]

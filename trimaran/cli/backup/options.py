@@ -20,6 +20,7 @@ from trimaran.cluster.backup.catalog import Catalog, Point, catalogs_in
 from trimaran.cluster.backup.destination import Destination, Directory
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
 from trimaran.cluster.backup.objects import Codec, read_key
+from trimaran.cluster.backup.space import SpaceCheck, no_check
 from trimaran.node.config import Config, ConfigError, load
 
 PROGRESS_S = 5.0
@@ -45,7 +46,7 @@ def reported() -> Iterator[None]:
         raise failure from error
 
 
-def open_destination(location: str) -> Destination:
+def open_destination(location: str, check_space: SpaceCheck = no_check) -> Destination:
     """Return the destination at `location`, without accessing it. Raises `UsageError` or `BackupError`."""
     if location.startswith("s3://"):
         if find_spec("obstore") is None:
@@ -56,7 +57,7 @@ def open_destination(location: str) -> Destination:
     if "://" in location or location.lower().startswith("s3:"):
         raise UsageError(f"{printable(location)} is not a destination: give a directory, or s3://BUCKET/PREFIX")
     try:
-        return Directory(parse_path(location))
+        return Directory(parse_path(location), check_space)
     except ValueError as error:
         raise UsageError(f"the destination is invalid: {error}") from None
 

@@ -34,6 +34,7 @@ from trimaran.cluster.backup.catalog import Point
 from trimaran.cluster.backup.connection import BackupConnection
 from trimaran.cluster.backup.errors import StoppedError
 from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.backup.space import protecting
 from trimaran.cluster.backup.writer import Listener, Plan, Writer
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.replica import identity
@@ -91,15 +92,20 @@ def run(
         )
 
     listener = Listener(on_snapshot, lambda text: print_stderr(f"warning: {printable(text)}"), progress)
+    settings = load_config(config, data)
+    check_space = protecting(settings.data, settings.disk_reserve_bytes)
     with reported():
-        target, codec = open_destination(destination), open_codec(key, plain)
+        target, codec = open_destination(destination, check_space), open_codec(key, plain)
 
         def work(feed: Feed) -> None:
-            writer = Writer(feed, target, codec, plan, listener)
-            writer.run() if plan.every_ms else writer.snapshot()
+            writer = Writer(feed, target, codec, plan, listener, check_space)
+            if plan.every_ms:
+                writer.run()
+            else:
+                writer.snapshot()
 
         configure_logging("console", "critical")  # the writer reports failed connections itself
-        is_finished = uvloop.run(_connected(load_config(config, data), work))
+        is_finished = uvloop.run(_connected(settings, work))
     print_stderr("the backup is complete" if is_finished else "stopped")
     return Exit.DONE if is_finished or plan.every_ms else Exit.INTERRUPTED
 
