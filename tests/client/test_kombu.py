@@ -340,11 +340,20 @@ def test_kombu_exclusive_queue_is_deleted_with_its_connection_but_an_unconsumed_
     assert queue_names(scenario.client) == ["ours"]
 
 
-def test_celery_rpc_caller_leaves_no_queue_and_its_late_result_is_dropped(scenario, cluster):
+@pytest.mark.parametrize(
+    "waiting",
+    [pytest.param("", marks=pytest.mark.extended), "with suppress(Exception): result.get(timeout=0.2)"],
+    ids=["sent", "awaited"],
+)
+def test_celery_rpc_caller_leaves_no_queue_and_its_late_result_is_dropped(scenario, cluster, waiting):
     program = (
-        "import sys, celery, trimaran.kombu\n"
+        "import atexit, sys, threading, trimaran.client.blocking\n"
+        "atexit.register(threading.Event().wait, 0.5)  # Time for the consumer to notice the deletion.\n"
+        "import celery, trimaran.kombu\n"
+        "from contextlib import suppress\n"
         "app = celery.Celery(broker=sys.argv[1], backend='rpc://')\n"
-        "app.send_task('greet')\n"
+        "result = app.send_task('greet')\n"
+        f"{waiting}\n"
         "print(app.thread_oid)"
     )
     url = cluster.url.replace("http", "trimaran")

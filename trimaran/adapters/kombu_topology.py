@@ -4,6 +4,7 @@ import atexit
 import os
 import re
 import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -30,6 +31,8 @@ BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
 _DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
 """Queues that end with a process, by process id and name, each with a function that creates a client for it."""
+_EXITING = threading.Event()
+"""Set before those queues are deleted, so that their consumers do not create them again."""
 
 
 def has_wildcards(routing_key: str) -> bool:
@@ -117,7 +120,7 @@ class Topology(virtual.Channel):
         try:
             await self._queue(queue).core.info()
         except NotFound:
-            if queue not in self._expiring:
+            if queue not in self._expiring or _EXITING.is_set():
                 raise
             await self._queue(queue).core.create(**self._expiring[queue])
 
@@ -237,6 +240,7 @@ def _is_celery_reply_queue(queue: str) -> bool:
 
 @atexit.register
 def _delete_own_queues() -> None:
+    _EXITING.set()
     for (process, name), create_client in list(_DELETE_AT_EXIT.items()):
         if process == os.getpid():
             try:
