@@ -308,7 +308,8 @@ class AsyncMessage(BaseMessage[T]):
         return False
 
     def _untrack(self) -> None:
-        self.queue.client.leases.untrack(self)
+        if self.is_held:
+            self.queue.client.leases.untrack(self)
 
 
 def describe_error(error: BaseException) -> str:

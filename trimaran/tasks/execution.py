@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Literal, Protocol
 
 from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
@@ -132,16 +132,18 @@ class Execution:
 
     async def _call_function(self, call: Call) -> Any:
         signature = call.task.signature
-        if inspect.iscoroutinefunction(call.task.function):
+        if signature.is_async:
             result = signature.call(call.arguments)
         else:
             result = await self._runner.run_blocking(call, partial(copy_context().run, _call_blocking, call))
         try:
-            while inspect.iscoroutine(result):  # Under a decorator, an `async` function's coroutine is the result.
+            while isinstance(
+                result, CoroutineType
+            ):  # Under a decorator, an `async` function's coroutine is the result.
                 result = await self._runner.run_async(call, result)
         except (SystemExit, KeyboardInterrupt) as error:
             raise _as_exception(error) from error
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        if type(result) in (GeneratorType, AsyncGeneratorType):
             raise DeadLetter("the task returned a generator, whose code has not run: use return instead of yield")
         return result
 

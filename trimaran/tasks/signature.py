@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
-from types import GenericAlias, SimpleNamespace
+from types import FunctionType, GenericAlias, SimpleNamespace
 from typing import Any, get_type_hints
 
 import msgspec
@@ -82,6 +82,16 @@ class Signature:
                 wrapper = _signature(function, follow_wrapped=False)
                 self._wrapper = None if list(wrapper.parameters) == list(self._signature.parameters) else wrapper
         self._codecs: dict[str, ValueCodec] = {}
+        self.is_async = inspect.iscoroutinefunction(function)
+        self._takes_keywords = (
+            type(function) is FunctionType
+            and not vars(function)
+            and all(
+                each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)
+                for each in self._signature.parameters.values()
+            )
+        )
+        """Whether every argument can be passed by name, without a decorator that would notice."""
 
     @property
     def has_parameters(self) -> bool:
@@ -136,6 +146,8 @@ class Signature:
 
     def call(self, arguments: dict[str, Any]) -> Any:
         """Call the function. Under a decorator, each argument is passed by position or keyword as it was enqueued."""
+        if self._takes_keywords and getattr(arguments, "is_bound", True):
+            return self._function(**arguments)
         keywords = arguments.keywords if isinstance(arguments, Arguments) else ()
         if isinstance(arguments, Arguments) and not arguments.is_bound:
             positions = sorted((name for name in arguments if name.isdecimal() and name not in keywords), key=int)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -36,6 +37,8 @@ PREFETCH_WINDOW_S = 0.1
 Long tasks are therefore not prefetched, and stay available to other workers. Short tasks are prefetched enough to keep
 the worker busy until the next fetch returns.
 """
+ADJUST_EVERY = 32
+"""While at least this many tasks are prefetched, the limit is adjusted only once for this many tasks."""
 RELEASE_INTERVAL_S = 1.0
 """Interval for releasing prefetched tasks that are now waiting behind long-running ones."""
 ERROR_BACKOFF_S = 1.0
@@ -69,7 +72,8 @@ class Worker(Aliased):
     ) -> None:
         self.app, self.concurrency, self._grace_s = app, concurrency, milliseconds(grace) / 1000
         self._lease = lease
-        self._busy = 0
+        self._busy = self._started = 0
+        self._tasks_max = math.inf
         self._finished_s: deque[float] = deque()
         """The completion times of recently finished tasks."""
         self._queues = queues or sorted({app.queue, *app.queues, *(task.queue for task in app.tasks.values())})
@@ -111,8 +115,9 @@ class Worker(Aliased):
         Raises:
             APIError: The cluster rejected the worker, for example because its access key lacks permission.
         """
+        self._loop = asyncio.get_running_loop()
         async with self.app.create_client() as client:
-            self._prefetcher = Prefetcher(self._dispatch, self._lease)
+            self._prefetcher = Prefetcher(self._on_fetched, self._lease)
             startup, stop = asyncio.create_task(self._start(client)), asyncio.create_task(self._stop.wait())
             try:
                 await asyncio.wait({startup, stop}, return_when=asyncio.FIRST_COMPLETED)
@@ -184,28 +189,30 @@ class Worker(Aliased):
                     await asyncio.wait({waiter, *self._running}, return_when=asyncio.FIRST_COMPLETED)
         waiter.cancel()
 
-    def _dispatch(self, error: Exception | None) -> None:
-        """Start prefetched tasks in the free slots, or schedule recovery from a fetch error."""
-        if self._stop.is_set():
-            return
-        if error is not None:
+    def _on_fetched(self, error: Exception | None) -> None:
+        """Start the tasks that have arrived, or schedule recovery from a fetch error."""
+        if error is None:
+            self._dispatch()
+        elif not self._stop.is_set():
             log.warning("fetching tasks failed; retrying in %g s: %s", ERROR_BACKOFF_S, error)
             asyncio.get_running_loop().call_later(ERROR_BACKOFF_S, lambda: self._spawn(self._recover(error)))
-            return
-        while self._prefetcher.fetched and self._busy < self.concurrency and not self._stop.is_set():
-            receipt, message = next(iter(self._prefetcher.fetched.items()))
-            self._prefetcher.unsettled[receipt] = self._prefetcher.fetched.pop(receipt)
-            if message.is_lost:
-                del self._prefetcher.unsettled[receipt]
-            else:
+
+    def _dispatch(self) -> None:
+        """Start prefetched tasks in the free slots."""
+        fetched = self._prefetcher.fetched
+        while fetched and self._busy < self.concurrency and self._started < self._tasks_max and not self._stop.is_set():
+            message = fetched.pop(next(iter(fetched)))
+            if not message.is_lost:
+                self._started += 1
                 self._start_task(message)
 
-    def _start_task(self, message: AsyncMessage[str]) -> None:
+    def _start_task(self, message: AsyncMessage[str], is_suspect: bool = False) -> None:
         self._busy += 1
-        self._spawn(self._process(message))
+        self._prefetcher.unsettled[message.receipt] = message
+        self._spawn(self._process(message, is_suspect))
 
     def _spawn(self, work: Any) -> None:
-        task = asyncio.create_task(work)
+        task = self._loop.create_task(work)
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
@@ -224,7 +231,7 @@ class Worker(Aliased):
                         await self.app.create_queue(client.queue(name, str))
         await self._prefetcher.resume()
 
-    async def _process(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> None:
+    async def _process(self, message: AsyncMessage[str], is_suspect: bool) -> None:
         """Run a message's task in the slot that the caller has reserved, and then call the failure hooks."""
         message.pending_acks = set()  # Ack in the background. Closing the client waits for it.
         try:
@@ -237,8 +244,10 @@ class Worker(Aliased):
             if not (message.is_held and self._runner.is_interrupting):  # Otherwise closing the client releases it.
                 self._prefetcher.unsettled.pop(message.receipt, None)
             self._finished_s.append(time.monotonic())
-            self._dispatch(None)
-            await self._adjust_prefetch()
+            self._dispatch()
+            buffered = len(self._prefetcher.fetched)
+            if buffered < ADJUST_EVERY or not buffered % ADJUST_EVERY:
+                await self._adjust_prefetch()
         if failure is not None:
             await call_hooks(self.app.failure_hooks, self._runner.threads, failure)
 

@@ -55,6 +55,11 @@ def log_attempt(execution: Execution, duration_s: float) -> None:
     log.log(level, _LINE + " error=%s", *values, _quote(describe_error(error)), extra=fields, exc_info=trace)
 
 
+def metric_name(execution: Execution) -> str:
+    """Return the task's name, or "" if the call was not understood: names in messages could be without number."""
+    return "" if execution.call is None else execution.name
+
+
 def _quote(text: str) -> str:
     """Quote and escape text from a message or an exception, so that it cannot forge a field or a line."""
     return text if _is_word(text) else json.dumps(text[:TEXT_CHARACTERS_MAX])

@@ -36,7 +36,7 @@ from trimaran.tasks.runtime.processes import (
     kill_group,
     run_loop,
 )
-from trimaran.tasks.runtime.reporting import call_hooks
+from trimaran.tasks.runtime.reporting import call_hooks, metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
 from trimaran.tasks.runtime.suspects import PROCESS_ENDED
 
@@ -218,7 +218,7 @@ async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
                 await call_hooks(app.failure_hooks, runner.threads, failure)
             tasks += 1
             is_reusable = not (runner.threads.running or is_worn_out(options, tasks))
-            parent.send("ended", execution.name, execution.outcome, runner.duration_s, is_reusable)
+            parent.send("ended", metric_name(execution), execution.outcome, runner.duration_s, is_reusable)
     await call_hooks(app.stop_hooks, runner.threads)
     if runner.threads.running:  # A cancelled function is still running.
         with suppress(Exception):

@@ -15,6 +15,7 @@ It receives `("stop",)` and `("force_stop",)`.
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import logging
 import math
@@ -39,6 +40,7 @@ from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal, JournalWrite
 from trimaran.tasks.runtime.monitoring import Stats
 from trimaran.tasks.runtime.options import WorkerOptions, find_app
 from trimaran.tasks.runtime.processes import Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
+from trimaran.tasks.runtime.reporting import log_attempt, metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
 from trimaran.tasks.runtime.suspects import Turn
 from trimaran.tasks.runtime.task_process import TaskProcesses
@@ -50,6 +52,9 @@ BLOCKED_S = 0.25
 """A heartbeat that is this late shows that a task has blocked the event loop."""
 SUSPECTS_MAX = 4
 """The most suspects that run at the same time, each in its own task process."""
+GC_THRESHOLD = 5000
+DEFAULT_GC_THRESHOLDS = (700, 2000)
+"""The defaults of different Python versions. Any other threshold was set by the application."""
 log = logging.getLogger("trimaran")
 
 
@@ -84,12 +89,13 @@ class _Runner(LocalRunner):
 
     def report(self, execution: Execution, duration_s: float) -> None:
         if execution.message not in self.inconclusive:
-            super().report(execution, duration_s)
-            self.count(execution.name, execution.outcome, duration_s)
+            log_attempt(execution, duration_s)
+            if self.stats is not None:
+                self.count(metric_name(execution), execution.outcome, duration_s)
 
     def count(self, name: str, outcome: str, duration_s: float) -> None:
-        if self.stats is not None:  # Unknown names come from messages, so their number has no limit.
-            self.stats.add(name if name in self._app.tasks else "", outcome, duration_s)
+        if self.stats is not None:
+            self.stats.add(name, outcome, duration_s)
 
     async def limit(self, call: Call, work: Awaitable[Any]) -> Any:
         message, timeout_s, blocked_s = call.message, call.task.timeout_s, self.blocked_s
@@ -123,7 +129,7 @@ class SupervisedWorker(Worker):
         self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
         self._task_processes = TaskProcesses(options, self._journal)
         self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
-        self._started = 0
+        self._tasks_max = options.tasks_max or math.inf
         self._killable = {
             name
             for name, task in app.tasks.items()
@@ -178,36 +184,30 @@ class SupervisedWorker(Worker):
             raw = listed | {"receipt": entry.receipt, "attempt": entry.attempt}
             message = AsyncMessage(queue, raw, round(1000 * self._options.lease_s), is_repeat=True)
             self._journal.add(message, RUNNING)
-            self._prefetcher.unsettled[message.receipt] = message
-            self._busy += 1
-            self._spawn(self._process(message, is_suspect=True))
+            self._start_task(message, is_suspect=True)
         self._inherited.remove(entry)
 
     async def _shut_down(self) -> None:
         await super()._shut_down()
         await self._task_processes.close()
 
-    def _dispatch(self, error: Exception | None) -> None:
+    def _on_fetched(self, error: Exception | None) -> None:
         for message in reversed(self._prefetcher.fetched.values()):
             if not self._journal.add(message):
                 break
-        super()._dispatch(error)
-
-    def _start_task(self, message: AsyncMessage[str]) -> None:
-        super()._start_task(message)
-        self._started += 1
-        if self._started == self._options.tasks_max:
-            self.retire("max_tasks")
+        super()._on_fetched(error)
 
     async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Failure | None:
         self._journal.start(message)
+        if self._started >= self._tasks_max:
+            self.retire("max_tasks")
         try:
             if self._killable and _name_of(message) in self._killable:
                 return await self._execute_apart(message, is_suspect=False)
             if not is_suspect:
                 execution = await self._runner.execute(message)
                 if message not in self._runner.inconclusive:
-                    return execution.failure
+                    return None if execution.error is None else execution.failure
                 self._runner.inconclusive.remove(message)
                 message.queue.client.leases.recheck(message)
             return await self._execute_apart(message, is_suspect=True)
@@ -223,7 +223,7 @@ class SupervisedWorker(Worker):
         if isinstance(result, Exception):
             return (await self._runner.execute(message, result, duration_s)).failure
         if result is None:
-            self._runner.count(_name_of(message), "interrupted", duration_s)
+            self._runner.count(name if (name := _name_of(message)) in self.app.tasks else "", "interrupted", duration_s)
         else:
             self._runner.count(*result[1:4])
         return None
@@ -249,7 +249,15 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
     ignore_signals()
     from_environment = {"urls": "TRIMARAN_URL", "key": "TRIMARAN_KEY", "ca": "TRIMARAN_CA"}  # The import may set them.
     parent.send("loaded", {name: app.connection[name] or os.getenv(each) for name, each in from_environment.items()})
+    _tune_garbage_collector()
     run_loop(_work(parent, SupervisedWorker(app, options, parent, journal, turn, is_temporary)))
+
+
+def _tune_garbage_collector() -> None:
+    """Stop rescanning the imported modules, and let prefetched messages finish before a collection examines them."""
+    gc.freeze()
+    if gc.get_threshold()[0] in DEFAULT_GC_THRESHOLDS:
+        gc.set_threshold(GC_THRESHOLD)
 
 
 async def _work(parent: Parent, worker: SupervisedWorker) -> None:
