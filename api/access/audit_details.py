@@ -48,7 +48,9 @@ from trimaran.storage.options import Plan
 from trimaran.storage.records import Quota
 from trimaran.storage.settings import QueueSettings
 
-DETAILS_MAX, VALUE_CHARACTERS_MAX = 40, 200
+VALUE_CHARACTERS_MAX = 200
+DETAILS_BYTES_MAX = 3000
+"""The size at which a record's details end, so that the latest records of a node fit into one frame."""
 READ_TIMEOUT_MS = 1000
 _KEY = ("id", "note", "roles", "queues")
 _PLAN = ("queue", "topic", "routing_key", "cron", "every_ms", "time_zone", "overlap", "catch_up", "paused")
@@ -178,9 +180,12 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
         names = [name for name in names if new[name] != defaults.get(name)]
     elif isinstance(operation, _WITH_UNSET_FIELDS) and not (old and new):
         names = [name for name in names if (old or new)[name]]
-    details = [Detail(name[:VALUE_CHARACTERS_MAX], _text(old, name), _text(new, name)) for name in names[:DETAILS_MAX]]
-    if len(names) > DETAILS_MAX:
-        details.append(Detail("more", new=str(len(names) - DETAILS_MAX)))
+    details, size = list[Detail](), 0
+    for name in sorted(names, key=lambda name: "." in name):  # many labels must not displace a setting
+        if size >= DETAILS_BYTES_MAX:
+            return (*details, Detail("more", new=str(len(names) - len(details))))
+        details.append(Detail(name[:VALUE_CHARACTERS_MAX], _text(old, name), _text(new, name)))
+        size += len(msgspec.json.encode(details[-1]))
     return tuple(details)
 
 

@@ -11,7 +11,7 @@ RESOLUTION_S = 60.0
 """After a use was reported, further uses of the key are ignored for up to this long."""
 FLUSH_INTERVAL_S = 0.5
 TIMEOUT_MS = 500
-"""How long a listing waits for the other nodes. It is short, because every node is told of every use."""
+"""How long a listing waits for the other nodes. It is short, because every use is reported to every node."""
 
 
 class KeyUses:

@@ -33,7 +33,9 @@ async def show(visit: Visit) -> web.Response:
         return await visit.render("queue_search.html", **summary, contains=contains, found=found)
     if not visit.may(Right.READ):
         return await visit.render("queue.html", **summary, messages=None)
-    filters = {each: params[each] for each in _FILTERS if each in params}
+    filters = {each: params[each] for each in _FILTERS if params.get(each)}
+    if "reason_type" in params:  # the type of an empty reason is empty
+        filters["reason_type"] = params["reason_type"]
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
     for message in messages:
         message["is_dead"] = selection.is_dead_letter(message, name)

@@ -13,6 +13,7 @@ from tests.api.validated_requests import ask, send
 from tests.aws.callers import Caller
 from tests.console.visitor import Visitor
 from trimaran.api.access.audit import NAME_CHARACTERS_MAX, REFUSED_MAX
+from trimaran.api.access.audit_details import DETAILS_BYTES_MAX
 from trimaran.cli.main import run
 
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
@@ -183,6 +184,14 @@ async def test_audit_names_keys_even_after_their_revocation_and_omits_secrets() 
         assert used["key_note"] == "the shop"
         assert [each["new"] for each in created["details"]] == [key["id"], "the shop", "manager", "*"]
         assert key["secret"] not in str(records)
+
+
+async def test_audit_details_are_bounded_and_keep_settings_before_labels() -> None:
+    async with gateway() as node:
+        tags = {f"tag-{number}": "é" * 240 for number in range(24)}
+        found = await details(node, "PUT", "/queues/jobs", {"tags": tags, "delete_unused_after_ms": 5000})
+        assert len(str(found).encode()) < 2 * DETAILS_BYTES_MAX
+        assert (found["delete_unused_after_ms"], int(found["more"][1])) == ((None, "5000"), 26 - len(found))
 
 
 async def test_audit_lists_the_ids_of_merged_changes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -124,7 +124,10 @@ async def test_message_can_be_found_and_deleted_by_keyboard(chromium: Browser) -
         await tab.until("location.pathname === '/console/queues' && document.readyState === 'complete'")
         for wanted in ("jobs", "1", "Delete…", "Delete this message"):
             for _ in range(40):
-                if await tab.run("document.activeElement.textContent.trim()") == wanted:
+                if (
+                    await tab.run("document.activeElement.ariaLabel ?? document.activeElement.textContent.trim()")
+                    == wanted
+                ):
                     break
                 await tab.press("Tab")
             before = await tab.run("location.pathname")

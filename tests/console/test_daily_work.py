@@ -53,7 +53,7 @@ async def test_message_list_is_newest_first_paged_and_filtered_by_its_counts(mon
         failed, _ = await receipts(visitor.node, "jobs", 2)
         await ask(visitor.node, "POST", f"{JOBS}/nack", {"receipts": [failed], "reason": "no wind", "delay_ms": 9000})
         page = await visitor.get(HERE)
-        assert rows(page) == [6, 5, 4]
+        assert rows(page) == rows(await visitor.get(f"{HERE}?key=&state=")) == [6, 5, 4]
         assert rows(await follow(visitor, page, 'title="Reverse the order"')) == [1, 2, 3]
         assert rows(await follow(visitor, page, 'aria-label="1 leased"')) == [2]
         delayed = await follow(visitor, page, 'aria-label="1 delayed"')
@@ -130,7 +130,9 @@ async def test_reasons_are_grouped_by_exception_type_listed_and_redriven() -> No
         await with_dead_letter_queue(visitor, "TimeoutError('order 1')", "KeyError: 7", "TimeoutError: order 2")
         page = await visitor.get("/dead-letters/dead")
         assert "2 TimeoutError e.g. TimeoutError: order 2 jobs" in page.text
-        assert rows(await follow(visitor, page, "reason_type=TimeoutError")) == [3, 1]
+        group = await follow(visitor, page, "reason_type=TimeoutError")
+        assert rows(group) == [3, 1]
+        assert "2 will move to jobs" in (await follow(visitor, group, "#redrive")).text
         preview = await follow(visitor, await visitor.get("/queues/dead/messages/1"), "#redrive")
         await visitor.send("/dead-letters/dead", preview.form(do="start"))
         assert "start" not in [form.get("do") for form in (await visitor.get("/dead-letters/dead")).forms]

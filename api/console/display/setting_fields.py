@@ -173,7 +173,8 @@ def in_words(name: str, text: str) -> str:
 
 def with_unit(text: str, name: str) -> str:
     """Format a value of the audit log, whose name gives its unit."""
-    if text.isascii() and text.isdecimal() and name != "at_ms" and "." not in name:
+    has_unit = (name.endswith("_ms") or "bytes" in name) and name != "at_ms" and "." not in name
+    if has_unit and text.isascii() and text.isdecimal():
         return text_of(name, int(text))
     return in_words(name, text)
 

@@ -19,6 +19,7 @@ from trimaran.storage.operations.levels import (
 )
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.search import BrowseByState, Browsed
 from trimaran.storage.settings import QueueSettings
 
 LEVEL_8_QUERY = FindIdempotencyKey(bytes(16))
@@ -119,6 +120,8 @@ def test_level_gate_refuses_operations_and_queries_until_the_raise():
     last_index = leader.engine.last_index
     assert cluster.do(AdoptMigration(1)) == cluster.do(LEVEL_8_QUERY) == refusal
     assert leader.read_local(LocalReadRequest(1, LEVEL_8_QUERY)).outcome == refusal
+    assert cluster.do(BrowseByState("q")) == refusal
+    assert leader.read_local(LocalReadRequest(2, BrowseByState("q"))).outcome == Browsed([], 0, None), "for the console"
     assert leader.engine.last_index == last_index
     cluster.do(RaiseLevel(8))
     assert cluster.do(LEVEL_8_QUERY) == IdempotencyKeyFound(None)
