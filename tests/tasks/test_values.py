@@ -111,6 +111,16 @@ class Computed(pydantic.BaseModel, extra="forbid"):
         return self.width**2
 
 
+class Defaults(pydantic.BaseModel, use_enum_values=True):
+    """pydantic does not convert default values, so they get their declared types only when they are decoded."""
+
+    price: float | None = 0
+    amount: Decimal = 0
+    tags: list[str] = ()
+    link: pydantic.HttpUrl | None = "https://example.com/"
+    colour: Colour = Colour.RED
+
+
 def signature_for(hint):
     def echo(value): ...
 
@@ -188,6 +198,12 @@ def test_value_arrives_intact(hint, value, send):
 )
 def test_value_is_converted_as_its_hint_asks(hint, value, received):
     assert repr(as_argument(hint, value)) == repr(received)
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_model_with_unconverted_defaults_is_accepted():
+    (received,) = as_argument(list[Defaults], [Defaults()])
+    assert (received.price, received.tags, str(received.link)) == (0.0, [], "https://example.com/")
 
 
 def cyclic():

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from datetime import datetime, time
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from msgspec import inspect as types
 
-from trimaran.tasks.values.records import fields_of, is_record
+from trimaran.tasks.values.records import fields_of, is_model, is_record
 
 _SEQUENCES = (list, tuple)
 _SETS = (set, frozenset)
@@ -40,6 +41,8 @@ def find_change(sent: Any, received: Any, declared: types.Type | None, path: str
         if type(sent) is not type(received):
             return None if isinstance(sent, dict) else change
         fields = fields_of(received)
+        kind: Any = type(received)
+        declared = _model_type(kind) if is_model(kind) else declared
         pairs = [(f".{name}", name, value, fields.get(name)) for name, value in fields_of(sent).items()]
     elif isinstance(received, dict):
         if not isinstance(sent, dict):
@@ -82,6 +85,8 @@ def _is_same_scalar(sent: Any, received: Any, *, is_declared: bool) -> bool:
         return sent.isoformat() == received.isoformat()
     if isinstance(sent, int | float) and isinstance(received, int | float):
         return sent == received and (is_declared or isinstance(sent, type(received)))
+    if hasattr(received, "get_secret_value"):  # A secret is masked in JSON.
+        return bool(sent == received.get_secret_value())
     if not is_declared:
         return type(received) in _SCALARS and isinstance(sent, type(received)) and bool(sent == received)
     return received is not None and isinstance(sent, _BINARY) == isinstance(received, _BINARY)
@@ -93,11 +98,30 @@ def _member(declared: types.Type | None, received: Any) -> types.Type | None:
         return _member(declared.type, received)
     if isinstance(declared, types.UnionType):
         for member in declared.types:
-            if isinstance(member, types.AnyType | types.CustomType):
+            if _allows_anything(member):
                 return None
             if _can_hold(member, received):
                 return member
-    return None if isinstance(declared, types.AnyType | types.CustomType) else declared
+    return None if _allows_anything(declared) else declared
+
+
+def _allows_anything(declared: types.Type | None) -> bool:
+    return isinstance(declared, types.AnyType) or (isinstance(declared, types.CustomType) and declared.cls is object)
+
+
+def declared_type(hint: Any) -> types.Type:
+    """Describe a type hint. One that msgspec does not support allows any type."""
+    try:
+        return types.type_info(hint)
+    except (TypeError, NameError):
+        return types.AnyType()
+
+
+@lru_cache(maxsize=1024)
+def _model_type(model: Any) -> types.Type:
+    """Describe the fields of a pydantic model, which msgspec treats as opaque."""
+    fields = [types.Field(name, name, declared_type(field.annotation)) for name, field in model.model_fields.items()]
+    return types.DataclassType(model, tuple(fields))
 
 
 def _can_hold(member: types.Type, received: Any) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -11,7 +10,7 @@ import msgspec
 from msgspec import inspect as types
 
 from trimaran.client.codec import from_json, to_json
-from trimaran.tasks.values.changes import find_change
+from trimaran.tasks.values.changes import declared_type, find_change
 from trimaran.tasks.values.records import classes_in, is_model
 from trimaran.tasks.values.shapes import PLAIN, Shape, describe, restore
 
@@ -90,10 +89,8 @@ class ValueCodec:
             return partial(_reject, str(error))
 
     @cached_property
-    def _declared(self) -> types.Type | None:
-        with suppress(TypeError, NameError):
-            return types.type_info(self._hint)
-        return None
+    def _declared(self) -> types.Type:
+        return declared_type(self._hint)
 
     @cached_property
     def _trusts_equality(self) -> bool:
