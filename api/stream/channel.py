@@ -26,6 +26,7 @@ from trimaran.api.stream.websocket import (
     violation,
 )
 from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.limits import RECEIVE_BYTES_MAX
 
 REQUEST_OVERHEAD_BYTES = 2048
 """Memory that a request in flight takes besides its body: its task, its operation and their bookkeeping."""
@@ -33,18 +34,26 @@ IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 """Memory of the requests in flight at which the gateway stops reading a stream."""
 UNSENT_BYTES_MAX = 256 * 1024
 """Unsent output at which the gateway stops reading a stream, because further requests would only add to it."""
+WRITE_BYTES = 64 * 1024
+"""The size of one write, and the unsent output at which a stream is congested. A TLS transport passes a write on whole,
+and no longer reports its size, so one large write would escape both flow control and the memory budget.
+"""
+STALL_S, STALL_BYTES = 1.0, 2 * RECEIVE_BYTES_MAX
+"""A stream gets no more deliveries once it has been congested for this long, or has this much unsent output. Every
+large delivery causes a brief congestion, and stopping at once would cancel the next receive each time.
+"""
 SILENT_INTERVALS_MAX = 3
 
 
 class Channel(asyncio.Protocol, ABC):
     """Exchanges frames with one client. The frames that one event-loop iteration writes form one WebSocket message.
 
-    `is_congested` is set while the client reads more slowly than the gateway writes.
+    `is_congested` is set while the client reads more slowly than the gateway writes, and `is_stalled` if that lasts.
     """
 
     def __init__(self, encoding: Encoding, reservation: Reservation, settings: HttpSettings) -> None:
         self.encoding, self._settings = encoding, settings
-        self.is_open = self.is_congested = False
+        self.is_open = self.is_congested = self.is_stalled = False
         self.in_flight = self._in_flight_bytes = 0
         self.may_hold_acks = True
         """Cleared once the stream has subscribed to a queue in which an ack can make another message available."""
@@ -66,8 +75,8 @@ class Channel(asyncio.Protocol, ABC):
         """Start the work for the frames of one message. Raises `StreamError`."""
 
     @abstractmethod
-    def on_congestion_changed(self) -> None:
-        """React to a change of `is_congested`."""
+    def on_stall_changed(self) -> None:
+        """React to a change of `is_stalled`."""
 
     @abstractmethod
     def on_closed(self, code: CloseCode) -> None:
@@ -76,6 +85,7 @@ class Channel(asyncio.Protocol, ABC):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Take over the connection."""
         self._transport, self.is_open = cast(asyncio.Transport, transport), True
+        self._transport.set_write_buffer_limits(WRITE_BYTES)
 
     def admit(self, account: str, message_bytes_max: int) -> None:
         """Charge the stream's memory to an authenticated caller's account, and allow larger messages."""
@@ -218,17 +228,31 @@ class Channel(asyncio.Protocol, ABC):
 
     def _write(self, opcode: int, payload: bytes) -> None:
         if not self._is_lost and not self._transport.is_closing():
-            self._transport.write(encode_message(opcode, payload))
+            data = encode_message(opcode, payload)
+            if len(data) <= WRITE_BYTES:
+                self._transport.write(data)
+            else:
+                view = memoryview(data)
+                for start in range(0, len(data), WRITE_BYTES):
+                    if not self._transport.is_closing():
+                        self._transport.write(view[start : start + WRITE_BYTES])
             if self.is_congested:
                 self._output.resize(self._transport.get_write_buffer_size(), force=True)
+                if self._output.size >= STALL_BYTES and self.is_open and not self.is_stalled:
+                    self._stall()
 
     def pause_writing(self) -> None:
-        """The client has stopped reading: close the stream unless it resumes within the body timeout."""
+        """The client is not keeping up."""
         self.is_congested = True
         self._output.resize(self._transport.get_write_buffer_size(), force=True)
         if self.is_open:
-            self._set_timer(self._settings.body_timeout_ms / 1000, self._close_unread)
-            self.on_congestion_changed()
+            self._set_timer(STALL_S, self._stall)
+
+    def _stall(self) -> None:
+        """Stop the deliveries, and close the stream unless the client catches up within the body timeout."""
+        self.is_stalled = True
+        self._set_timer(self._settings.body_timeout_ms / 1000, self._close_unread)
+        self.on_stall_changed()
 
     def resume_writing(self) -> None:
         """The client is reading again."""
@@ -236,8 +260,10 @@ class Channel(asyncio.Protocol, ABC):
         self._output.resize(0)
         if self.is_open:
             self._cancel_timer()
-            self.on_congestion_changed()
             self._schedule_flush()
+            if self.is_stalled:
+                self.is_stalled = False
+                self.on_stall_changed()
 
     def _close_unread(self) -> None:
         detail = f"The client did not read for {self._settings.body_timeout_ms} ms."

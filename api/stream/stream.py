@@ -166,7 +166,7 @@ class Stream(Channel):
         for subscription in list(self.subscriptions.values()):
             subscription.end()
 
-    def on_congestion_changed(self) -> None:
+    def on_stall_changed(self) -> None:
         """Pause or continue the deliveries."""
         for subscription in self.subscriptions.values():
             subscription.change_credit(0)

@@ -72,7 +72,7 @@ class Subscription:
         """Add `change` to the credit, within its bounds, and update the pool."""
         self.credit = max(0, min(self.credit + change, CREDIT_MAX))
         if self.pool is not None:
-            self.pool.offer(self, 0 if self.channel.is_congested else self.credit)
+            self.pool.offer(self, 0 if self.channel.is_stalled else self.credit)
 
     def end(self) -> None:
         """Stop deliveries. The messages that were delivered stay leased."""

@@ -6,10 +6,11 @@ import socket
 import time
 import weakref
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 import msgspec
 import pytest
+import uvloop
 from aiohttp import ClientSession, TCPConnector, WSMsgType, WSServerHandshakeError
 
 from benchmarks.versus.stream import BINARY, HANDSHAKE, PING, masked
@@ -66,18 +67,28 @@ async def test_handshake_defaults_to_json_and_refuses_other_requests(node: Gatew
     assert (plain.status, (await plain.json())["type"]) == (426, "urn:trimaran:upgrade-required")
 
 
-async def test_stream_works_over_https(place: Place) -> None:
-    client = FakeClient()
-    client._apply(PutQueue("jobs", QueueSettings()))
-    server = HttpServer(client, HttpSettings(), place.certificate)
-    url = f"https://localhost:{await server.start('127.0.0.1', 0)}"
-    async with ClientSession(url, connector=TCPConnector(ssl=place.tls_context())) as http, connect(http) as peer:
-        await peer.call("send", "jobs", {"body": "a" * 500_000})
-        await peer.subscribe(1, "jobs")
-        assert bodies(await peer.messages(1, 1)) == ["a" * 500_000]
-        closing = asyncio.create_task(server.close())
-        assert (await peer.closed())[0] == 1001
-        await closing
+def test_stream_works_over_https_on_the_nodes_event_loop(place: Place) -> None:
+    async def run() -> None:
+        client, body = FakeClient(), "a" * 200_000
+        client._apply(PutQueue("jobs", QueueSettings()))
+        server = HttpServer(client, HttpSettings(), place.certificate)
+        url = f"https://localhost:{await server.start('127.0.0.1', 0)}"
+        async with ClientSession(url, connector=TCPConnector(ssl=place.tls_context())) as http, connect(http) as peer:
+            for _ in range(10):
+                await peer.call("send", "jobs", {"messages": [{"body": body}] * 4})
+            await peer.subscribe(1, "jobs", credit=1)
+            await peer.messages(1, 1)
+            [stream] = server._streams.open
+            peer.socket._conn.transport.pause_reading()
+            await peer.write(["credit", 0, 1, 39])
+            await until(lambda: stream.is_congested and stream._output.size > MIB)
+            peer.socket._conn.transport.resume_reading()
+            assert bodies(await peer.messages(1, 39)) == [body] * 39
+            closing = asyncio.create_task(server.close())
+            assert (await peer.closed())[0] == 1001
+            await closing
+
+    uvloop.run(run())
 
 
 @pytest.mark.parametrize(
@@ -138,14 +149,19 @@ async def test_fragmented_message_may_have_a_ping_in_between(node: Gateway) -> N
         await reader.readuntil(b"message_id")
 
 
-async def test_client_that_does_not_read_is_closed_and_others_get_the_messages() -> None:
+@pytest.mark.parametrize(("stall_s", "stall_bytes"), [(0.01, 100 * MIB), (3600, MIB)])
+async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(
+    monkeypatch: pytest.MonkeyPatch, stall_s: float, stall_bytes: int
+) -> None:
+    monkeypatch.setattr(channel, "STALL_S", stall_s)
+    monkeypatch.setattr(channel, "STALL_BYTES", stall_bytes)
     async with gateway() as node, raw(node) as (_, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(packed(["subscribe", 1, "jobs", {"credit": 10_000}]))
         await node.client.waiting.wait()
         [stream] = streams_of(node).open
         await send(node, "jobs", *["a" * 200_000] * 10)
-        await until(lambda: node.budget.held > MIB and stream.is_congested)
+        await until(lambda: node.budget.held > MIB and stream.is_stalled)
         await send(node, "jobs", *"bcd")
         async with connect(node, MSGPACK) as other:  # the same pool
             await other.subscribe(1, "jobs", credit=100)
@@ -158,7 +174,12 @@ async def test_client_that_does_not_read_is_closed_and_others_get_the_messages()
             await until(lambda: node.budget.held == 0)
 
 
-async def test_slow_reader_gets_all_messages_in_order(node: Gateway) -> None:
+@pytest.mark.parametrize("stalls", [False, True])
+async def test_slow_reader_gets_all_messages_in_order(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, stalls: bool
+) -> None:
+    monkeypatch.setattr(channel, "STALL_S", 3600)
+    monkeypatch.setattr(channel, "STALL_BYTES", 1 if stalls else 100 * MIB)
     async with connect(node, MSGPACK) as peer:
         await peer.subscribe(1, "jobs", credit=1000)
         [stream], sent = streams_of(node).open, 0
@@ -170,6 +191,7 @@ async def test_slow_reader_gets_all_messages_in_order(node: Gateway) -> None:
         assert [(each["message_id"], each["attempt"]) for each in held] == [(id_, 1) for id_ in range(1, sent + 2)]
         await peer.call("ack", "jobs", receipts(held))
         assert (node.budget.held, stream._timer) == (0, None)
+        assert stalls or not node.client.cancelled.is_set(), "a brief congestion cancels no receive"
 
 
 @pytest.mark.parametrize("flood", [masked(PING, b"p" * 125) * 1000, packed(*[["send", 1, "?", {}]] * 500)], ids=len)
@@ -177,7 +199,7 @@ async def test_flood_from_a_client_that_does_not_read_stops_being_read(node: Gat
     async with raw(node) as (_, writer):
         [stream] = streams_of(node).open
         writer.write(flood * 100)
-        await until(lambda: stream.is_congested and not stream._is_reading and not stream.in_flight)
+        await until(lambda: stream.is_congested and not (stream._is_reading or stream.in_flight or stream._deferred))
         assert 0 < node.budget.held < 2 * MIB
         async with connect(node) as other:
             await other.call("send", "jobs", {"body": "a"})
@@ -254,17 +276,13 @@ async def test_silent_client_is_pinged_and_then_closed(node: Gateway) -> None:
         assert (await peer.closed())[0] == 4408
 
 
-async def test_stream_outlives_the_idle_timeout_and_counts_as_a_connection() -> None:
-    async with gateway(idle_timeout_ms=50, connections_max=2) as node, connect(node) as peer:
+async def test_stream_has_no_http_timeouts_and_counts_as_a_connection() -> None:
+    async with gateway(connections_max=1) as node, connect(node):
+        [connection] = node._server._runner.server.clients
+        assert (connection._keepalive_handle, connection._head_timer) == (None, None)
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
-        with suppress(ConnectionError):
-            assert await reader.read() == b""  # this later connection has timed out
+        assert b"too-many-connections" in await reader.read()
         writer.close()
-        await peer.call("unsubscribe", 1)
-        async with connect(node):
-            reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
-            assert b"too-many-connections" in await reader.read()
-            writer.close()
 
 
 async def test_closed_stream_leaves_no_reference_cycle(node: Gateway) -> None:
