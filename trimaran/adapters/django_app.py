@@ -37,7 +37,7 @@ log = logging.getLogger("trimaran")
 _LOCK = threading.RLock()
 _APPS: dict[tuple[type, str, str], DjangoApp] = {}
 _DEFINITIONS: dict[str, Any] = {}
-"""Every Django task that a backend has validated, as it was defined, by import path."""
+"""The definition of every Django task that a backend has validated, by import path."""
 OBSERVERS: list[Callable[[DjangoApp], None]] = []
 """Called with the application of each new backend. The test helpers use it to follow `override_settings`."""
 
@@ -133,7 +133,7 @@ class DjangoApp(App):
         path = body.task
         if path in (PLAIN, TIMED) and body.arguments and "path" in body.arguments:
             path = msgspec.json.decode(body.arguments["path"], type=str)
-        if path in self._functions:
+        if path in self.tasks and path not in (PLAIN, TIMED):
             return self.tasks[path]
         try:
             return self.register(await asyncio.to_thread(load_task, path))

@@ -172,6 +172,11 @@ class HelperTests(Case):
     def setUpTestData(cls):
         tasks.echo.enqueue("from setUpTestData")
 
+    def test_native_task_on_the_app_of_the_backend_runs(self):
+        job = backend.app.task(name="native")(lambda: 7).enqueue()
+        self.tasks.run_until_idle()
+        assert job.result(timeout=0) == 7
+
     def test_threads_share_one_app(self):
         with ThreadPoolExecutor(1) as thread:
             assert thread.submit(lambda: backend.app).result() is backend.app
