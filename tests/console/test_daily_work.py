@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+from contextlib import aclosing
 from html import unescape
 from typing import Any
 
 import pytest
+from aiohttp import ClientSession
 
 from tests.api.fake_client import FakeClient, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
@@ -15,12 +18,14 @@ from tests.api.validated_requests import ask, receipts, send
 from tests.console.test_browse import JOBS, fail, listed
 from tests.console.test_previews import SETTINGS, review, settings
 from tests.console.visitor import Page, Visitor, visited
+from tests.processes.nodes import eventually
 from tests.storage.harness import at_level
 from trimaran.api.console.display import setting_fields
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.settings import QueueSettings
+from trimaran.testing import InMemoryCluster
 
 HERE = "/queues/jobs"
 
@@ -245,3 +250,25 @@ async def test_console_needs_nothing_from_the_leader_that_level_7_lacks() -> Non
         client.lead()
         assert rows(await visitor.get("/queues/dead?state=dead")) == [2]
         assert {level_of(each) for each in client.asked} == {7}
+
+
+async def test_consumers_page_lists_long_polls_and_stream_subscriptions() -> None:
+    async with InMemoryCluster() as client, ClientSession(client.url) as http:
+        queue = await client.queue("jobs").create()
+        assert await client.nodes.stream()
+
+        async def shown() -> str:
+            async with http.get(f"/console{HERE}/consumers") as response:
+                return Page(response.status, response.headers, await response.text()).text
+
+        async def lists_both() -> bool:
+            return re.search(r"poller 1 7 .* streamer 1 .* Holding leases", await shown()) is not None
+
+        assert "No consumer is waiting" in await shown()
+        async with aclosing(queue.receive(consumer="streamer")) as messages:
+            poll = {"consumer": "poller", "max": 7, "wait_ms": 20_000}
+            waits = [asyncio.ensure_future(each) for each in (anext(messages), http.post(f"{JOBS}/receive", json=poll))]
+            await eventually(lists_both, "both consumers are listed")
+            for each in waits:
+                each.cancel()
+            await asyncio.wait(waits)
