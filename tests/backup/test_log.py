@@ -90,7 +90,7 @@ def test_follow_writes_a_last_point_when_it_is_stopped_or_the_cluster_is_lost(si
     assert restored_bodies(tmp_path, single.catalog, newest(single)) == sent
 
 
-def test_follow_tells_the_cluster_of_its_points(single, monkeypatch):
+def test_follow_reports_its_points_to_the_cluster(single, monkeypatch):
     monkeypatch.setattr(writer, "RECORD_S", 0.1)
     process = single.writer(FOLLOW)
     first = process.snapshot()

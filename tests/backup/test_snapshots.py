@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from tests.backup.harness import KEY, BackedUpCluster, RestoredCluster, restored_bodies
-from trimaran.cluster.backup import writer
+from trimaran.cluster.backup import snapshot, writer
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError, StoppedError
 from trimaran.cluster.backup.objects import Codec
@@ -47,6 +47,14 @@ def test_backup_of_a_cluster_without_queues_restores(tmp_path):
     with RestoredCluster(tmp_path / "new", cluster.catalog, point) as restored:
         restored.resume().do(PutQueue("q", QueueSettings()))
         assert restored.produce("q") == restored.consume("q")
+
+
+def test_state_in_several_objects_restores(single, tmp_path, monkeypatch):
+    monkeypatch.setattr(snapshot, "OBJECT_BYTES", 4096)  # the last object then holds only the checksum
+    sent = single.produce("q", 3)
+    point = single.back_up()
+    assert len(single.objects("state")) > 3
+    assert restored_bodies(tmp_path, single.catalog, point) == sent
 
 
 def test_incremental_backup_uploads_only_new_bodies_and_none_for_an_unchanged_backlog(single, tmp_path):
