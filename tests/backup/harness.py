@@ -58,6 +58,7 @@ class BackedUpCluster(DiskCluster):
         self.recorded: list[tuple[int, int]] = []
         self.warnings: list[str] = []
         self.asked: list[str] = []
+        self._steps = 0
         self._responses = deque[BackupResponse]()
         self._tokens, self._numbers = itertools.count(1), itertools.count()
 
@@ -84,6 +85,8 @@ class BackedUpCluster(DiskCluster):
             self.replicas[node].backups.on_request("backup", decoded, respond)
 
     def receive(self, timeout_s: float) -> BackupResponse | None:
+        self._steps += 1
+        assert self._steps < 2000, "the writer never finished"
         self.on_step()
         if not self._responses and timeout_s > 0:
             self.run(STEP_S)
@@ -99,6 +102,7 @@ class BackedUpCluster(DiskCluster):
 
     def writer(self, plan: Plan | None = None, destination: Destination | None = None, key: bytes | None = KEY, **more):
         """Start a new backup process. The replicas see the previous one disconnect."""
+        self._steps = 0
         self._responses.clear()
         for replica in self.replicas.values():
             replica.forget_gateway("backup")
