@@ -157,6 +157,18 @@ def test_prune_keeps_every_point_within_the_period_and_deletes_all_other_objects
         assert restored_bodies(tmp_path, single.catalog, single.catalog.point(number)) == expected[number]
 
 
+def test_prune_keeps_older_bodies_that_only_the_oldest_kept_point_needs(single, tmp_path):
+    sent = single.produce("q", 3)
+    single.back_up()
+    oldest = single.back_up()
+    single.consume("q")
+    single.now_s += 100
+    single.run(0.1)
+    single.back_up(keep_ms=50_000)
+    assert single.catalog.numbers() == [2, 3]
+    assert restored_bodies(tmp_path, single.catalog, oldest) == sent
+
+
 def test_prune_removes_the_uploads_of_a_killed_backup_but_not_other_files(single):
     single.produce("q", 3)
     single.back_up()
