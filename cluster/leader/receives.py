@@ -104,7 +104,11 @@ class Receives:
         if self.may_take(receive) or self.is_remembered(request) or self._must_log_use(request, receive, now_s):
             self.dispatcher.claim(receive.queue, receive.messages_max, receive.filter_id)
             return False
-        self.dispatcher.park(receive.queue, request, max(self._deadline_s(request, receive), now_s))
+        # A receive from a missing queue times out at once. A linearizable read then confirms that it is missing.
+        exists = find_queue(self._state, receive.queue) is not None
+        self.dispatcher.park(
+            receive.queue, request, max(self._deadline_s(request, receive), now_s) if exists else now_s
+        )
         return True
 
     def _must_log_use(self, request: GatewayRequest, receive: Receive, now_s: float) -> bool:

@@ -81,7 +81,7 @@ class Subscription(Generic[T]):
         return self._carried[1]
 
     async def _run(self) -> None:
-        wait_s = 0.0  # A long poll would report a missing queue only at its end.
+        wait_s = 0.0  # Older leaders report a missing queue only at the end of a long poll.
         try:
             while True:
                 await self._wait_for_credit()

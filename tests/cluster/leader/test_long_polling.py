@@ -289,3 +289,10 @@ def test_short_polls_keep_a_queue_and_few_of_them_are_logged() -> None:
         entries += written(cluster, 0.1)
     assert cluster.answer(poll) == Received(80, 0, [])
     assert entries < 20
+
+
+def test_long_poll_on_a_missing_queue_is_refused_without_waiting() -> None:
+    cluster = ready(QueueSettings(), 0)
+    poll = cluster.ask(Receive("missing", 1, 0, 1, WAIT_MS))
+    cluster.run(0.5)
+    assert cluster.answer(poll) == Refused(QUEUE_NOT_FOUND)
