@@ -2,6 +2,7 @@
 
 import enum
 import functools
+import inspect
 import math
 import uuid
 from collections import OrderedDict
@@ -40,6 +41,11 @@ class HtmlMail(Mail):
 @dataclass(frozen=True)
 class Sms:
     number: str
+
+
+@dataclass(frozen=True)
+class LongSms(Sms):
+    parts: int
 
 
 @dataclass
@@ -172,6 +178,10 @@ INTACT = [
     (Note | None, LongNote(text="x", more="y")),
     (Renamed, Renamed(user_id=7, value="a")),
     (Computed, Computed(width=2)),
+    (set[str], {b"abc"}),
+    (set[float | None], {math.nan}),
+    (frozenset[Sms], frozenset({LongSms("1", 2)})),
+    (set[tuple[Any, ...]], {(ID,)}),
 ]
 
 
@@ -187,6 +197,9 @@ def test_value_arrives_intact(hint, value, send):
         (list[int], (1, 2), [1, 2]),
         (Sequence[int], (1, 2), [1, 2]),
         (set[int], [1, 1], {1}),
+        (set[str], {ID}, {str(ID)}),
+        (set[Sms], [{"number": "1"}], {Sms("1")}),
+        (Any, [type("Markup", (str,), {})("a"), type("Float64", (float,), {})(1.5)], ["a", 1.5]),
         (list[str] | None, [ID], [str(ID)]),
         (Mail, {"to": "ann"}, Mail("ann")),
         (Note, {"text": "x", "ignored": 1}, Note(text="x")),
@@ -317,6 +330,16 @@ async def test_decorated_task_runs_as_if_it_were_called():
             (consumed, ("b",), {"tenant": "a"}),
         ):
             assert await (await task.aenqueue(*args, **kwargs)).result(timeout=10) == task(*args, **kwargs)
+
+
+def test_decorator_that_declares_its_signature_gets_the_hints_of_that_signature():
+    def rename(database, name: str, user: uuid.UUID | None = None):
+        return name, user
+
+    injecting = wrapped_by(lambda function, args, kwargs: function("database", *args, **kwargs))(rename)
+    injecting.__signature__ = inspect.signature(functools.partial(rename, None))
+    signature = Signature(injecting, "rename")
+    assert signature.call(signature.read(read_body(signature.body(signature.bind(("ann", ID), {}))))) == ("ann", ID)
 
 
 async def test_result_that_would_change_leaves_the_job_succeeded(caplog):

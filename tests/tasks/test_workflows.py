@@ -17,6 +17,7 @@ from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.tasks.signature import read_body
 from trimaran.tasks.workflows import builder, steps
+from trimaran.tasks.workflows.plan import CONTINUATION, CONTROL_TASK, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
 
 
@@ -103,6 +104,39 @@ async def test_group_calls_back_once_if_all_arrivals_are_handled_at_the_same_tim
         job = await app.group([t.same.bind(1)] * 3).then(t.total).aenqueue()
         await client.run_until_idle()
         assert (await job.result(timeout=0), len(await client.enqueued(t.total))) == (3, 1)
+
+
+async def test_group_calls_back_once_if_an_arrival_is_redriven_while_it_completes(monkeypatch):
+    app, t = shop(dead_letter_queue="dead")
+    arrive, advance, failed, completing = steps._arrive, steps._advance, [], []
+
+    async def after_a_redrive(app, message, *arguments):
+        if read_body(message.body).task == CONTROL_TASK:
+            completing.append(message.id)
+            if len(completing) == 1:  # The continuation gets the highest id, and completes the group first.
+                await client.advance_time(PARK_MIN_S)
+                await eventually(is_completed, "the callback has run")
+        await advance(app, message, *arguments)
+
+    async def is_completed():
+        await client.queue("dead").redrive()
+        return any(name == "total" for name, _ in t.runs)
+
+    async def fail_once(app, message, arrival):
+        if arrival.slot.index == CONTINUATION and not failed:
+            failed.append(message.id)
+            raise DeadLetter("injected")
+        await arrive(app, message, arrival)
+
+    monkeypatch.setattr(steps, "_advance", after_a_redrive)
+    monkeypatch.setattr(steps, "_arrive", fail_once)
+    async with InMemoryCluster(app) as client:
+        await client.queue("dead").create()
+        job = await app.group([t.same.bind(1)]).then(t.total).aenqueue()
+        await client.run_until_idle()
+        assert (len(set(completing)), len(await client.enqueued(t.total))) == (2, 1)
+        assert await job.result(timeout=0) == 1
+        await assert_cleans_up(client)
 
 
 async def test_workflows_nest():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Generic, TypeVar, is_typeddict
 
 import msgspec
@@ -12,6 +12,10 @@ from trimaran.client.options import Options, encode_options
 T = TypeVar("T")
 CONTENT_TYPE, JSON = "content-type", "application/json"
 """The message attribute and value that mark a body as JSON when the queue handle has no body type."""
+_MASK = "*" * 10
+"""pydantic writes this in place of a secret."""
+_BUILT_INS: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]
+"""The functions that copy an instance of a subclass to its built-in type, whichever methods the subclass overrides."""
 
 
 class BodyCodec(Generic[T]):
@@ -75,10 +79,33 @@ def from_json(text: str | bytes | msgspec.Raw, body_type: Any) -> Any:
 
 
 def _encode_model(body: Any) -> Any:
-    """Encode pydantic models, which msgspec does not support."""
+    """Encode pydantic models and subclasses of `str`, `int` and `float`, which msgspec does not support."""
     if hasattr(body, "model_dump"):
-        return body.model_dump(mode="json", by_alias=True)
+        dumped = body.model_dump(mode="json", by_alias=True)
+        text = msgspec.json.encode(dumped)
+        if b"***" in text:
+            _reject_masked(body.model_dump(by_alias=True), dumped, "")
+        return msgspec.Raw(text)
+    for kind, convert in _BUILT_INS:
+        if isinstance(body, kind):
+            return convert(body)
     raise TypeError(f"{type(body).__name__} is not JSON serializable: use a dataclass, a struct or a JSON value")
+
+
+def _reject_masked(value: Any, dumped: Any, path: str) -> None:
+    """Raise `TypeError` if `dumped`, the JSON form of `value`, has a mask in place of a secret."""
+    if hasattr(value, "get_secret_value"):
+        if dumped in (_MASK, str(value)) and dumped != value.get_secret_value():
+            raise TypeError(
+                f"the {type(value).__name__} at {path or 'the root'} would arrive changed, because JSON masks it: "
+                "send a reference to the secret instead"
+            )
+    elif isinstance(value, dict) and isinstance(dumped, dict):
+        for (key, item), dumped_item in zip(value.items(), dumped.values(), strict=False):
+            _reject_masked(item, dumped.get(key, dumped_item), f"{path}.{key}")
+    elif isinstance(value, Collection) and isinstance(dumped, list):
+        for index, (item, dumped_item) in enumerate(zip(value, dumped, strict=False)):
+            _reject_masked(item, dumped_item, f"{path}[{index}]")
 
 
 def _decode_model(body_type: Any, value: Any) -> Any:

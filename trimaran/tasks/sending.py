@@ -152,7 +152,7 @@ async def _limited(request: Awaitable[T], timeout_s: float) -> T:
     except TimeoutError:
         raise Unavailable(
             f"the cluster did not confirm the job within enqueue_timeout ({timeout_s:g} s). The job may still be "
-            "enqueued: to retry safely, enqueue with an idempotency_key.",
+            "enqueued: to retry a task or a batch safely, enqueue it with an idempotency_key.",
             "unknown",
         ) from None
 

@@ -9,19 +9,23 @@ Some differences are not changes:
 
 from __future__ import annotations
 
-from datetime import datetime, time
+from collections.abc import Hashable
+from datetime import date, datetime, time
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from msgspec import inspect as types
 
-from trimaran.tasks.values.records import fields_of, is_model, is_record
+from trimaran.tasks.values.records import field_names, fields_of, is_model, is_record
 
 _SEQUENCES = (list, tuple)
 _SETS = (set, frozenset)
 _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = (str, int, float)
+_COMPARABLE = frozenset({str, int, float, bool, type(None), bytes, date, UUID})
+"""Two equal values of one of these types are the same in every respect."""
 
 
 class Change(NamedTuple):
@@ -30,6 +34,22 @@ class Change(NamedTuple):
     path: str
     sent: Any
     received: Any
+
+
+def is_identical(sent: Any, received: Any) -> bool:
+    """A quick test for common values. If it returns False, `find_change` decides."""
+    kind: Any = type(sent)
+    if kind is not type(received):
+        return False
+    if kind in _COMPARABLE:
+        return bool(sent == received)
+    if kind in _SEQUENCES:
+        return len(sent) == len(received) and all(map(is_identical, sent, received))
+    if kind is dict:
+        return is_identical([*sent, *sent.values()], [*received, *received.values()])
+    if (names := field_names(kind)) is None:
+        return False
+    return all(is_identical(getattr(sent, name, ...), getattr(received, name, ...)) for name in names)
 
 
 def find_change(sent: Any, received: Any, declared: types.Type | None, path: str = "") -> Change | None:
@@ -55,8 +75,7 @@ def find_change(sent: Any, received: Any, declared: types.Type | None, path: str
                 return key_change
             pairs.append((f"[{key!r}]", key, sent[key], received[received_key]))
     elif isinstance(received, _SETS):
-        is_converted = _member(_child(declared, 0), None) is not None
-        return None if is_converted or _is_same_set(sent, received, declared) else change
+        return None if _is_same_set(sent, received, declared) else change
     elif isinstance(received, _SEQUENCES):
         is_allowed = isinstance(sent, type(received)) or (declared is not None and isinstance(sent, _SEQUENCES + _SETS))
         if not is_allowed or len(sent) != len(received):
@@ -71,9 +90,14 @@ def find_change(sent: Any, received: Any, declared: types.Type | None, path: str
 
 
 def _is_same_set(sent: Any, received: set[Any] | frozenset[Any], declared: types.Type | None) -> bool:
-    if declared is None and not isinstance(sent, type(received)):
+    if not isinstance(sent, type(received) if declared is None else _SEQUENCES + _SETS):
         return False
-    return all(item in received for item in sent)
+    item_type = _child(declared, 0)
+    return all(
+        (isinstance(item, Hashable) and item in received)
+        or any(find_change(item, candidate, item_type) is None for candidate in received)
+        for item in sent
+    )
 
 
 def _is_same_scalar(sent: Any, received: Any, *, is_declared: bool) -> bool:

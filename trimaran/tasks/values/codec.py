@@ -10,7 +10,7 @@ import msgspec
 from msgspec import inspect as types
 
 from trimaran.client.codec import from_json, to_json
-from trimaran.tasks.values.changes import declared_type, find_change
+from trimaran.tasks.values.changes import declared_type, find_change, is_identical
 from trimaran.tasks.values.records import classes_in, is_model
 from trimaran.tasks.values.shapes import PLAIN, Shape, describe, restore
 
@@ -56,7 +56,8 @@ class ValueCodec:
         text, mismatch = to_json(value), None
         try:
             received = self._by_hint(text)
-            if (self._trusts_equality and received == value) or not find_change(value, received, self._declared):
+            is_intact = received == value if self._trusts_equality else is_identical(value, received)
+            if is_intact or not find_change(value, received, self._declared):
                 return text, None
         except _UnsupportedHint:
             pass

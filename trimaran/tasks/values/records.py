@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable
 from enum import Enum
+from functools import lru_cache
 from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
@@ -15,25 +16,26 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
-def is_record(kind: type) -> bool:
+def is_record(kind: Any) -> bool:
     """Whether `kind` is a class with fields."""
-    return (
-        dataclasses.is_dataclass(kind)
-        or issubclass(kind, msgspec.Struct)
-        or is_model(kind)
-        or hasattr(kind, "__attrs_attrs__")
-    )
+    return field_names(kind) is not None or is_model(kind)
 
 
 def fields_of(record: Any) -> dict[str, Any]:
     """Return the values of a record's fields, by name."""
-    kind = type(record)
+    kind: Any = type(record)
     if is_model(kind):
         return {name: getattr(record, name) for name in kind.model_fields} | (record.model_extra or {})
-    if isinstance(record, msgspec.Struct):
-        return msgspec.structs.asdict(record)
-    fields = dataclasses.fields(record) if dataclasses.is_dataclass(kind) else kind.__attrs_attrs__
-    return {field.name: getattr(record, field.name) for field in fields if hasattr(record, field.name)}
+    return {name: getattr(record, name) for name in field_names(kind) or () if hasattr(record, name)}
+
+
+@lru_cache(maxsize=1024)
+def field_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the field names of a dataclass, a struct or an attrs class, and None for any other class."""
+    if issubclass(kind, msgspec.Struct):
+        return tuple(kind.__struct_fields__)
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else getattr(kind, "__attrs_attrs__", None)
+    return None if fields is None else tuple(field.name for field in fields)
 
 
 def classes_in(hints: Iterable[Any]) -> list[type]:

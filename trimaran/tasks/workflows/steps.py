@@ -49,7 +49,7 @@ async def finish_step(app: App, message: AsyncMessage[str], task: Task[Any, Any,
     note = task.signature.result_body(value, BODY_BYTES_MAX)
     if run.use == "argument" and note.startswith(NO_RESULT):
         raise DeadLetter(f"the workflow cannot continue: {note.removeprefix(NO_RESULT)}")
-    await _advance(app, message, run.context, run.use, Result(task.name, note), limit_note(note), [])
+    await _advance(app, message, run.context, run.use, Result(task.name, note), limit_note(note), None)
 
 
 async def handle_control(app: App, message: AsyncMessage[str], body: CallBody) -> None:
@@ -89,28 +89,38 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
     assert after.context is not None, "the continuation has a context"
     members = [result for index in sorted(arrivals) if (result := arrivals[index].result) is not None]
     result = results.merge(members, is_split=after.is_split)
-    await _advance(app, message, after.context, after.use, result, NO_VALUE, [plan.done(arrival)])
+    try:
+        await _advance(app, message, after.context, after.use, result, NO_VALUE, plan.done(arrival))
+    except APIError as rejection:
+        if rejection.error_type != "idempotency-mismatch":  # Otherwise another arrival has completed the group.
+            raise
 
 
 async def _advance(
-    app: App, message: AsyncMessage[str], context: Context, use: Use, result: Result, note: str, others: list[Outgoing]
+    app: App, message: AsyncMessage[str], context: Context, use: Use, result: Result, note: str, done: Outgoing | None
 ) -> None:
-    """Ack the message of a finished node with `note`, and send `others` and the message that follows the node."""
+    """Ack the message of a finished node with `note`, and send the message that follows it, and a group's `done`."""
     if use == "result":  # It has to fit into a note, so replace it now if it is too large.
         final_note = results.to_note(result)
         result = results.from_note(final_note)
         if not context.rest and context.slot is None:
             note = final_note
-    await _commit(app, message, note, plan.advance(context, None if use == "none" else result) + others)
+    sends = plan.advance(context, None if use == "none" else result)
+    if done is None:
+        await _commit(app, message, note, sends)
+    else:  # A redriven arrival gets a new id, so two can each be the last. The idempotency key admits only one.
+        await _commit(app, message, note, [*sends, done], idempotency_key=done.message["key"])
 
 
-async def _commit(app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing]) -> None:
+async def _commit(
+    app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing], idempotency_key: str | None = None
+) -> None:
     """Ack and send atomically. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
     client = message.queue.client
     ack = {"queue": message.queue.name, "receipts": [message.receipt], "notes": {message.receipt: note}}
     client.leases.untrack(message)  # An extension that follows the ack would report a lost lease.
     try:
-        await transact(app, client, sends, acks=[ack])
+        await transact(app, client, sends, acks=[ack], idempotency_key=idempotency_key)
     except APIError as rejection:
         if rejection.error_type == "stale-receipt":
             raise LeaseLost(f"cannot ack {message!r}: its lease was lost, so the next step was not sent") from rejection
