@@ -38,9 +38,9 @@ class Change(NamedTuple):
 
 def is_identical(sent: Any, received: Any) -> bool:
     """A quick test for common values. If it returns False, `find_change` decides."""
-    kind: Any = type(sent)
-    if kind is not type(received):
+    if type(sent) is not type(received):
         return False
+    kind: Any = type(sent)
     if kind in _COMPARABLE:
         return bool(sent == received)
     if kind in _SEQUENCES:
