@@ -20,6 +20,7 @@ from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.aiohttp_internals import check_private_names
+from trimaran.api.http.encoder import WRITE_BYTES, ChunkedJson, SmallWrites
 from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
 from trimaran.api.http.hot_path import Shortcut, is_exactly, raw_response
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
@@ -114,6 +115,8 @@ class Connection(RequestHandler):
         self._address, self.reservation = address, Reservation(self._server.budget, address)
         super().connection_made(transport)
         self._encrypted = transport.get_extra_info("sslcontext") is not None
+        if self._encrypted:  # by default, TLS would buffer another 512 KiB before it reports a slow client
+            cast(asyncio.Transport, transport).set_write_buffer_limits(UNCOUNTED_BYTES)
         # Both options exist only on Linux. On macOS this server runs only in `trimaran.testing`.
         if sys.platform == "linux" and (connection := transport.get_extra_info("socket")) is not None:
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
@@ -341,6 +344,8 @@ class Connection(RequestHandler):
             max(self.reservation.size, size), force=_must_be_sent(request)
         ):
             resp = self._refuse(self.reservation.refusal())
+        elif self._encrypted and size > WRITE_BYTES and isinstance(body, bytes | bytearray | ChunkedJson):
+            cast(web.Response, resp).body = SmallWrites(body)
         if self._server.drain.begun.is_set():
             resp.force_close()
         elif self._has_large_buffers and self._server.large_tls_buffers > LARGE_TLS_BUFFERS_MAX:

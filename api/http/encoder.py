@@ -17,6 +17,10 @@ CHUNK_SIZE = 512 * 1024
 """Characters or bytes of JSON that are encoded without yielding to the event loop, which takes at most 8 ms."""
 LONG_TEXT = 4096
 """A string of at least this length is encoded separately. A message has up to 64 attributes besides its body."""
+WRITE_BYTES = 64 * 1024
+"""The largest write to a TLS transport. It passes a write on whole, and no longer reports its size, so one large write
+would escape both flow control and the memory budget.
+"""
 
 
 class ChunkedJson(Payload):
@@ -34,6 +38,25 @@ class ChunkedJson(Payload):
         """Send the chunks as fast as the client reads them."""
         for chunk in self._value:
             await writer.write(chunk)
+
+
+class SmallWrites(Payload):
+    """A large response body for a TLS connection. Its writing ends only when the client has read nearly all of it."""
+
+    def __init__(self, body: bytes | bytearray | ChunkedJson) -> None:
+        super().__init__(body._value if isinstance(body, ChunkedJson) else [body])
+        self._size = sum(map(len, self._value))
+
+    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
+        """Return the whole body as text."""
+        return b"".join(self._value).decode(encoding, errors)
+
+    async def write(self, writer: AbstractStreamWriter) -> None:
+        """Send the body as fast as the client reads it."""
+        for chunk in self._value:
+            for start in range(0, len(chunk), WRITE_BYTES):
+                await writer.write(memoryview(chunk)[start : start + WRITE_BYTES])
+                await writer.drain()
 
 
 async def encode_list(

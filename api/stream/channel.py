@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from trimaran.api.http.connection import CLOSE_DELAY_S
+from trimaran.api.http.encoder import WRITE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.problem import Problem, to_problem
 from trimaran.api.http.request import HttpSettings
@@ -34,10 +35,6 @@ IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 """Memory of the requests in flight at which the gateway stops reading a stream."""
 UNSENT_BYTES_MAX = 256 * 1024
 """Unsent output at which the gateway stops reading a stream, because further requests would only add to it."""
-WRITE_BYTES = 64 * 1024
-"""The size of one write, and the unsent output at which a stream is congested. A TLS transport passes a write on whole,
-and no longer reports its size, so one large write would escape both flow control and the memory budget.
-"""
 STALL_S, STALL_BYTES = 1.0, 2 * RECEIVE_BYTES_MAX
 """A stream gets no more deliveries once it has been congested for this long, or has this much unsent output. Every
 large delivery causes a brief congestion, and stopping at once would cancel the next receive each time.
