@@ -224,8 +224,8 @@ async def test_cli_trusts_the_configured_ca(place: Place, monkeypatch: pytest.Mo
         (tmp_path / "trimaran").mkdir()
         (tmp_path / "trimaran" / "ca.crt").write_bytes(ca.read_bytes())
         assert "alive" in await said(url, None), "as in the user's configuration"
-        resolve = socket.getaddrinfo
-        monkeypatch.setattr(socket, "getaddrinfo", lambda host, *more: resolve("127.0.0.1", *more))
+        resolve = socket._socket.getaddrinfo
+        monkeypatch.setattr("_socket.getaddrinfo", lambda host, *more: resolve("127.0.0.1", *more))
         assert "a host name or address that the certificate lists" in await said(f"https://other.test:{port}", ca)
         assert "use https://" in await said(f"http://localhost:{port}", ca)
     tls_context.cache_clear()
