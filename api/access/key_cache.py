@@ -98,6 +98,10 @@ class KeyCache:
                 return False
         except ClusterError:
             return False  # the request was authorized, and losing the leader is no reason to withhold its response
+        except asyncio.CancelledError:
+            if isinstance(operation, Receive):  # with an idempotency key, a retry gets the same lease instead
+                self._client.release_messages(operation, outcome)
+            raise
         if isinstance(inner, Receive):
             self._client.release_messages(inner, outcome)
         return True

@@ -1,5 +1,6 @@
 """Authentication, permissions, revocation and quotas on streams."""
 
+import asyncio
 import time
 from collections.abc import AsyncIterator
 
@@ -12,7 +13,9 @@ from tests.api.validated_requests import ask, send
 from tests.stream.peer import bodies, connect, counts, receipts, streams_of, until
 from trimaran.api.access import key_cache
 from trimaran.api.stream import subscriptions
+from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import RevokeAccessKey
+from trimaran.storage.operations.send import Send
 
 ADMIN, WORKER, OTHER, SECRET = "TRIADMINADMINADMIN01", "TRIWORKERWORKERWOR01", "TRIOTHEROTHEROTHER01", "secret"
 AS_ADMIN, AS_WORKER = ({"Authorization": basic(key, SECRET)} for key in (ADMIN, WORKER))
@@ -127,6 +130,27 @@ async def test_revoked_key_closes_its_streams_and_gets_nothing_more(keyed: Gatew
         assert [frame[0] for frame in peer.frames] == ["closing"]
         assert await counts(keyed) == (noticed_by == "delivery", 1)
         await admin.call("send", "jobs", {"body": "other keys still work"})
+
+
+async def test_unsubscribe_during_the_key_check_of_a_delivery_releases_its_messages(
+    keyed: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with connect(keyed, headers=AS_WORKER) as peer:
+        await peer.subscribe(1, "jobs")
+        await keyed.client.waiting.wait()
+        streams_of(keyed)._checks.cancel()
+        fetching = asyncio.Event()
+
+        async def slow_fetch(_: object) -> None:
+            fetching.set()
+            await asyncio.Event().wait()
+
+        make_key(keyed, "TRINEWNEWNEWNEWNEW01", SECRET, "admin")
+        monkeypatch.setattr(key_cache.KeyCache, "_fetch", slow_fetch)
+        await keyed.client.submit(Send("jobs", 1), encode_block([(b"a", b"")]), timeout_ms=1)
+        await fetching.wait()
+        await peer.call("unsubscribe", 1)
+        assert await counts(keyed) == (1, 0)
 
 
 async def test_first_key_closes_the_streams_that_have_none(keyless: Gateway) -> None:
