@@ -25,6 +25,7 @@ COUNT = 3 * receiver.SHORT_WORK_STREAK
 @pytest.fixture(autouse=True)
 def all_work_is_short(monkeypatch):
     monkeypatch.setattr(receiver, "SHORT_WORK_S", 3600)
+    monkeypatch.setattr(receiver, "AWAY_S", 3600)
 
 
 @pytest.fixture
@@ -220,6 +221,37 @@ async def test_consumer_with_short_work_fetches_ahead_and_releases_at_close(queu
         assert (await queue.info())["leased"] <= prefetch
     assert await states(queue) == [("ready", 0)] * 20
     assert "receive" not in link.requests
+
+
+@pytest.mark.parametrize("uses_stream", [True, False])
+async def test_consumer_that_stays_away_after_an_ack_holds_no_message(node, monkeypatch, uses_stream):
+    monkeypatch.setattr(receiver, "AWAY_S", 0.2)
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", stream=uses_stream) as client:
+        queue = await client.queue("q", int).create()
+        await queue.send_batch(range(COUNT + 1))
+        async with aclosing(queue.receive(prefetch=1)) as messages:
+            for _ in range(COUNT):
+                await (await anext(messages)).ack()
+            async with asyncio.timeout(10):
+                [taken_over] = await queue.receive_batch(wait=20)
+            assert (taken_over.body, taken_over.attempt) == (COUNT, 1)
+            await queue.send(-1)
+            assert (await anext(messages)).body == -1
+
+
+async def test_consumer_whose_work_becomes_long_withdraws_its_credit(queue, node, monkeypatch):
+    monkeypatch.setattr(receiver, "AWAY_S", 0.2)
+    await queue.send_batch(range(COUNT))
+    async with aclosing(queue.receive(prefetch=10)) as messages:
+        for _ in range(COUNT - 1):
+            await (await anext(messages)).ack()
+        slow = await anext(messages)
+        [subscription] = queue.client.subscriptions
+        async with asyncio.timeout(10):
+            await until(lambda: not subscription.credit, "the credit is withdrawn")
+        await slow.note("the credit frame precedes this one")
+        await queue.send(-1)
+        assert [state for state, _ in await states(queue)] == ["leased", "ready"]
 
 
 async def test_messages_on_their_way_are_released_when_the_client_closes(queue, client, node):

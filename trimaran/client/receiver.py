@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from collections import deque
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
@@ -17,6 +18,8 @@ T = TypeVar("T")
 SHORT_WORK_S = 0.05
 SHORT_WORK_STREAK = 16
 """After this many messages in a row that each took less than `SHORT_WORK_S`, an ack also asks for more messages."""
+AWAY_S = 0.5
+"""A consumer that takes no message for this long, or up to twice as long, stops fetching ahead."""
 log = logging.getLogger("trimaran")
 
 
@@ -24,7 +27,8 @@ class Receiver(Generic[T]):
     """Returns a queue's messages one at a time, and keeps receiving through outages of any length.
 
     A consumer with long work gets messages only while it waits for one, so it takes none from idle consumers. With
-    short work, it asks for more together with an ack, which saves a round of replication.
+    short work, it asks for more together with an ack, which saves a round of replication. If it then stays away, that
+    request is withdrawn.
     """
 
     def __init__(self, queue: BaseQueue[T], prefetch: int, params: dict[str, Any]) -> None:
@@ -37,7 +41,8 @@ class Receiver(Generic[T]):
         self._changed = asyncio.Event()
         self._error: Exception | None = None
         self._streak, self._taken_s = 0, 0.0
-        self._is_closed = False
+        self._is_closed = self._is_waiting = False
+        self._away_timer: asyncio.TimerHandle | None = None
 
     def take(self) -> AsyncMessage[T] | None:
         """Return the next message if that needs no waiting, and otherwise call `next`. Any thread may call this."""
@@ -58,12 +63,18 @@ class Receiver(Generic[T]):
                 raise error
             self._subscription.set_credit(self._prefetch)
             self._changed.clear()
-            await self._changed.wait()
+            self._is_waiting = True
+            try:
+                await self._changed.wait()
+            finally:
+                self._is_waiting = False
         return message
 
     async def close(self) -> None:
         """Release the prefetched messages, and wait for pending acks."""
         self._is_closed = True
+        if self._away_timer is not None:
+            self._away_timer.cancel()
         await self._subscription.stop()
         await self._queue.client.release(self._fetched)
         if self._acks:
@@ -72,7 +83,10 @@ class Receiver(Generic[T]):
     def _pop(self) -> AsyncMessage[T] | None:
         """Return the next prefetched message that is still leased."""
         while self._fetched:
-            message = self._fetched.popleft()
+            try:
+                message = self._fetched.popleft()
+            except IndexError:  # `_check_away` has released it on another thread.
+                break
             if message.is_held:
                 if self._fetched:  # The next message can be processed while this one's ack is in flight.
                     message.pending_acks = self._acks
@@ -89,12 +103,36 @@ class Receiver(Generic[T]):
         is_short = work_s < SHORT_WORK_S and self._streak >= SHORT_WORK_STREAK
         if is_short and 2 * (buffered + self._subscription.credit) < self._prefetch and not self._is_closed:
             self._subscription.set_credit(self._prefetch - buffered)
+            self._watch()
 
     def _on_messages(self, messages: list[AsyncMessage[T]]) -> None:
         self._fetched.extend(messages)
         if self._streak < SHORT_WORK_STREAK:
             self._subscription.set_credit(0)
+        if self._subscription.credit or not self._is_waiting:
+            self._watch()
         self._changed.set()
+
+    def _watch(self) -> None:
+        if self._away_timer is None and not self._is_closed:
+            self._away_timer = asyncio.get_running_loop().call_later(AWAY_S, self._check_away, self._taken_s)
+
+    def _check_away(self, taken_s: float) -> None:
+        """Leave further messages to other consumers if this one has taken none since `taken_s`."""
+        self._away_timer = None
+        if self._is_waiting:
+            return
+        if self._taken_s != taken_s:
+            self._watch()
+            return
+        self._streak = 0
+        self._subscription.set_credit(0)
+        if self._prefetch == 1:  # A larger prefetch permits a buffer.
+            unseen = []
+            with suppress(IndexError):  # Another thread may take the oldest message meanwhile.
+                while True:
+                    unseen.append(self._fetched.pop())
+            self._queue.client.start_release(unseen)
 
     def _on_stop(self, error: Exception | None) -> None:
         self._error = error
