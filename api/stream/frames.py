@@ -18,8 +18,10 @@ REQUESTS_MAX = 1024
 """Requests in flight at which the gateway stops reading a stream."""
 SUBSCRIPTIONS_MAX = 1000
 CREDIT_MAX = 10_000
-PING_INTERVAL_MS = 15_000
-"""Silence after which a client is pinged. This is well below the usual idle timeout of proxies."""
+PING_INTERVAL_MS = 25_000
+"""Silence after which a client is pinged. Pings are the main cost of idle streams, and some proxies drop a
+connection that is idle for 30 s.
+"""
 LIMITS = {
     "message_bytes_max": MESSAGE_BYTES_MAX,
     "frames_max": FRAMES_MAX,

@@ -9,6 +9,7 @@ to one consumer.
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections import OrderedDict
 from typing import Any, NamedTuple
@@ -33,6 +34,10 @@ ROUTE = "STREAM receive"
 RECEIVES_MAX = 2
 """Receives in flight per pool: one travels to the leader while the other is being written."""
 RECEIVE_MESSAGES_MAX = 256
+RENEWAL_S = 180
+"""From level 8 on, an idle pool renews its receives this rarely, unless the leader ends them sooner. Each pool does so
+at a whole second of its own: the renewals are spread out, and yet many share a frame.
+"""
 PAUSING_PROBLEMS = frozenset({"too-many-requests", "busy"})
 """The problems after which a pool waits and tries again. All others end its subscriptions."""
 
@@ -96,7 +101,7 @@ class Pool:
 
     __slots__ = (
         *("_caller", "_key", "_source", "_members", "_turns", "_offered", "_requested"),
-        *("_running", "_waiting", "_is_starting", "_delivery_lock"),
+        *("_running", "_waiting", "_is_starting", "_delivery_lock", "_renewal_phase_s"),
     )
 
     def __init__(self, caller: Caller, key: object, source: Source) -> None:
@@ -109,6 +114,7 @@ class Pool:
         """The receives that have no reply yet, and so can be cancelled, with the number of messages requested."""
         self._is_starting = False
         self._delivery_lock = asyncio.Lock()
+        self._renewal_phase_s = random.randrange(RENEWAL_S) if caller.client.status().level >= 8 else None
 
     def add(self, subscription: Subscription) -> None:
         """Add a member."""
@@ -182,7 +188,7 @@ class Pool:
         caller, task = self._caller, asyncio.current_task()
         assert task is not None
         operation = msgspec.structs.replace(
-            self._source.receive, messages_max=count, token=new_token(), wait_ms=WAIT_MS_MAX
+            self._source.receive, messages_max=count, token=new_token(), wait_ms=self._wait_ms()
         )
         self._waiting[task] = count
         self._requested += count
@@ -209,6 +215,11 @@ class Pool:
         finally:
             self._requested -= count
             caller.client.release_messages(operation, _without_first(outcome, dealt))
+
+    def _wait_ms(self) -> int:
+        if self._renewal_phase_s is None:  # an older leader would let an auto-deleting queue expire during a long wait
+            return WAIT_MS_MAX
+        return 1000 * RENEWAL_S - int(1000 * (time.monotonic() + self._renewal_phase_s)) % (1000 * RENEWAL_S)
 
     async def _format(self, outcome: Received, block: memoryview) -> list[Any]:
         _, raw, body_json = self._source

@@ -113,7 +113,7 @@ def main() -> None:
     parser.add_argument(
         "--targets", action="store_true", help="run only the loads of single messages that have targets"
     )
-    parser.add_argument("--no-idle", action="store_true", help="skip the idle subscriptions, which take 80 seconds")
+    parser.add_argument("--no-idle", action="store_true", help="skip the idle subscriptions, which take 90 seconds")
     parser.add_argument("--page", type=Path, help="write the tables into this page, and the chart next to it")
     parser.add_argument("--json", type=Path, help="write all results to this file")
     parser.add_argument("--data", type=Path, help="a folder on the disk to measure; 10 GiB should be free")

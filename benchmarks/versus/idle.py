@@ -15,8 +15,8 @@ from benchmarks.versus.trimaran import Trimaran
 SUBSCRIPTIONS, QUEUES = 9000, 100
 CONNECT_BATCH = 150
 """The number of streams opened at a time, because the listen backlog is short."""
-SECONDS = 21.0
-"""Long enough for every receive to be renewed, and for every client to be pinged."""
+SECONDS = 27.0
+"""The time between two pings of a client. The renewals of receives are spread evenly over time."""
 SETTLE_S = 3.0
 CASES = {"pooled": False, "each with its own consumer name": True}
 

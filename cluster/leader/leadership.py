@@ -262,7 +262,7 @@ class Leadership:
             sends = [inner for request in chosen if type(inner := request.inner) is Send]
             chosen += self.receives.served_by(sends, cost_left)
         if self.receives.dispatcher.may_time_out(now_s):
-            self._reads.add_all(self.receives.dispatcher.pop_timed_out(now_s))
+            self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.last_index))
         return chosen
 
     def _handles_messages_singly(self, name: str) -> bool:

@@ -8,12 +8,13 @@ passing of time.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from math import ceil, inf
+from math import ceil, floor, inf
 
 from trimaran.cluster.leader.dispatcher import Dispatcher, GatewayRequest
 from trimaran.cluster.leader.filter_indexes import WAIT_S, Indexing
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.storage.base.protocols import State
+from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.receive import Receive
@@ -25,6 +26,10 @@ from trimaran.storage.work import activity
 LONG_WAIT_MS, GRANULARITY_S = 10_000, 0.1
 """Waits of at least `LONG_WAIT_MS` are rounded up to a multiple of `GRANULARITY_S`, which adds at most 1 %. Waits that
 end together share a tick and a frame.
+"""
+QUIET_ENTRIES_MAX = 1000
+"""A receive waits beyond `WAIT_MS_MAX` only until the log has grown by this many entries, because the replicas remember
+all later outcomes of its gateway while it waits.
 """
 
 
@@ -123,6 +128,33 @@ class Receives:
         """Make a receive that returned no messages wait again."""
         self.dispatcher.park(receive.queue, request, self._deadline_s(request, receive))
 
+    def pop_timed_out(self, now_s: float, last_index: int) -> list[GatewayRequest]:
+        """Remove and return the receives whose wait has ended.
+
+        A subscription's receive asks for more than `WAIT_MS_MAX`. It gets that in steps, while waiting on is harmless.
+        """
+        timed_out, is_idle = list[GatewayRequest](), dict[str, bool]()
+        step_end_s = floor(now_s + WAIT_MS_MAX / 1000)  # steps that end together share a tick
+        for request in self.dispatcher.pop_timed_out(now_s):
+            receive = request.receive
+            assert receive is not None, "only receives wait"
+            end_s = request.arrived_s + receive.wait_ms / 1000
+            # A filter's index is kept alive by new receives.
+            is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
+            if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
+                if receive.queue not in is_idle:
+                    is_idle[receive.queue] = self._is_idle(receive)
+                if is_idle[receive.queue]:
+                    self.dispatcher.park(receive.queue, request, min(_rounded_up(end_s), step_end_s))
+                    continue
+            timed_out.append(request)
+        return timed_out
+
+    def _is_idle(self, receive: Receive) -> bool:
+        """Whether a receive's queue has nothing to deliver, and needs no new receives to prevent its deletion."""
+        queue = find_queue(self._state, receive.queue)
+        return queue is not None and not queue.settings.delete_unused_after_ms and not self._takeable(receive).messages
+
     def may_take(self, receive: Receive) -> bool:
         """Whether there are unclaimed messages for this receive."""
         found = self._takeable(receive)
@@ -154,11 +186,15 @@ class Receives:
         if wait_ms < 0:
             queue = find_queue(self._state, receive.queue)
             wait_ms = 0 if queue is None else queue.settings.wait_ms
-        deadline_s = request.arrived_s + wait_ms / 1000
-        return ceil(deadline_s / GRANULARITY_S) * GRANULARITY_S if wait_ms >= LONG_WAIT_MS else deadline_s
+        deadline_s = request.arrived_s + min(wait_ms, WAIT_MS_MAX) / 1000
+        return _rounded_up(deadline_s) if wait_ms >= LONG_WAIT_MS else deadline_s
 
     def is_remembered(self, request: GatewayRequest) -> bool:
         """Whether the request is a retry of one that has already taken effect."""
         if type(request.operation) is Keyed and is_key_remembered(self._state, request.operation.key):
             return True
         return is_remembered(self._state, request.session, request.seq)
+
+
+def _rounded_up(deadline_s: float) -> float:
+    return ceil(deadline_s / GRANULARITY_S) * GRANULARITY_S

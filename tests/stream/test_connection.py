@@ -266,13 +266,13 @@ async def test_silent_client_is_pinged_and_then_closed(node: Gateway) -> None:
         [stream] = streams.open
         for _ in range(2):
             heard_s = stream.heard_s
-            await streams.check_silence(heard_s + 44)
+            await streams.check_silence(heard_s + 74)
             assert (await peer.socket.receive()).type is WSMsgType.PING
             await peer.socket.pong()
             await until(lambda: stream.heard_s > heard_s)  # noqa: B023
-        await streams.check_silence(time.monotonic() + 46)
+        await streams.check_silence(time.monotonic() + 76)
         assert (await peer.socket.receive()).type is WSMsgType.PING, "the gateway itself may have stalled"
-        await streams.check_silence(time.monotonic() + 49)
+        await streams.check_silence(time.monotonic() + 79)
         assert (await peer.closed())[0] == 4408
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 from tests.api.fake_client import Gateway, gateway, unknown
@@ -25,6 +26,20 @@ async def test_credit_limits_deliveries_and_only_credit_frames_raise_it(node: Ga
         await peer.write(["credit", 0, 1, 3])
         assert bodies(await peer.messages(1, 3)) == ["c", "d", "e"]
         assert await counts(node) == (1, 3)
+
+
+@pytest.mark.parametrize("level", [7, 8])
+async def test_idle_subscription_waits_long_only_from_level_8(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, level: int
+) -> None:
+    status = msgspec.structs.replace(node.client.status(), level=level)
+    monkeypatch.setattr(node.client, "status", lambda: status)
+    async with connect(node) as peer:
+        for number in range(1, 21):
+            await peer.subscribe(number, "jobs", consumer=f"worker-{number}")
+        await peer.call("credit", 1, 0)
+    waits = {each.wait_ms for each in node.client.asked if isinstance(each, Receive)}
+    assert waits == {20_000} if level == 7 else (min(waits) > 0 and 20_000 < max(waits) <= 180_000)
 
 
 async def test_credit_can_be_lowered_while_a_receive_waits(node: Gateway) -> None:

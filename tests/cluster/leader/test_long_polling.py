@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
+from trimaran.cluster.leader import receives
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, PutQueue
@@ -279,6 +280,30 @@ def test_waiting_long_poll_keeps_an_otherwise_unused_queue() -> None:
     assert cluster.answer(poll) == Received(1, 0, [])
     cluster.run(2.5)
     assert cluster.do(GetQueue("q")) == Refused(QUEUE_NOT_FOUND)
+
+
+@pytest.mark.parametrize("event", ["none", "send", "busy log", "auto-delete"])
+def test_wait_beyond_the_limit_lasts_only_while_it_is_harmless(monkeypatch: pytest.MonkeyPatch, event: str) -> None:
+    monkeypatch.setattr(receives, "WAIT_MS_MAX", 1000)
+    monkeypatch.setattr(receives, "QUIET_ENTRIES_MAX", 5)
+    cluster = ready(QueueSettings(), 0)
+    poll = cluster.ask(Receive("q", 1, 0, 1, 4000))
+    assert written(cluster, 1.5) == 0
+    assert cluster.answer(poll) is None
+    if event == "send":
+        cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
+    elif event == "auto-delete":
+        cluster.do(PutQueue("q", QueueSettings(delete_unused_after_ms=1000)))
+    elif event == "busy log":
+        for number in range(5):
+            cluster.do(PutQueue(f"other{number}", QueueSettings()))
+    cluster.run(1.3)
+    if event == "none":
+        assert cluster.answer(poll) is None
+        cluster.run(1.5)
+    outcome = cluster.answer(poll)
+    assert isinstance(outcome, Received)
+    assert bool(outcome.deliveries) == (event == "send")
 
 
 def test_short_polls_keep_a_queue_and_few_of_them_are_logged() -> None:
