@@ -95,6 +95,7 @@ nav:
       - internals/replication.md
       - internals/storage.md
       - internals/queue-engine.md
+      - internals/backup.md
       - internals/security-model.md
       - internals/performance.md
       - internals/testing.md

@@ -1,9 +1,10 @@
 """The backups of one cluster in a destination: the names of its objects, and the manifests of its restore points.
 
     CLUSTER/points/NUMBER                               a `Point`
-    CLUSTER/shard-0/snapshots/NUMBER-INDEX-RANDOM       a `Snapshot`, which lists the next two kinds
+    CLUSTER/shard-0/snapshots/NUMBER-INDEX-RANDOM       a `Snapshot`, which lists the next three kinds
     CLUSTER/shard-0/bodies/NUMBER-AFTER-UPTO-RANDOM     the data of one `BodyBatch`
     CLUSTER/shard-0/state/NUMBER-OFFSET-RANDOM          part of a snapshot of the state
+    CLUSTER/shard-0/inventory/NUMBER-FIRST-RANDOM       part of the state's `inventory`
     CLUSTER/shard-0/log/NUMBER-FIRST-LAST-RANDOM        log entries, as a MessagePack list of (term, payload)
 
 NUMBER is the point for which the object was uploaded. A *snapshot point* stands alone. A *log point* adds entries to
@@ -12,6 +13,7 @@ the point before it, so its manifest stays small however long the chain is. Mani
 
 from __future__ import annotations
 
+import re
 import secrets
 from bisect import bisect_right
 from collections import deque
@@ -31,9 +33,11 @@ OBJECT_BYTES = 4 * 1024 * 1024
 TRANSFERS_MAX = 4
 """Number of objects that are uploaded or fetched at the same time. It bounds the memory that they use."""
 
-Kind = Literal["snapshots", "bodies", "state", "log"]
+Kind = Literal["snapshots", "bodies", "state", "inventory", "log"]
 Progress = Callable[[str, int], None]
 """Called often during long work, with a description of the step and the percentage done."""
+
+_CLUSTER_ID = re.compile("[0-9a-f]+")
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
@@ -57,7 +61,7 @@ class BodiesRef(msgspec.Struct, frozen=True):
 class Snapshot(msgspec.Struct, frozen=True):
     """A shard's state after the entry (`index`, `term`), and the bodies that it needs, in index order.
 
-    `full_ms` is the time of the last snapshot that reused no body object.
+    `full_ms` is the time of the last snapshot that reused no body object. Only the next snapshot reads `inventory`.
     """
 
     index: int
@@ -67,6 +71,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     state: list[ObjectRef]
     bodies: list[BodiesRef]
     full_ms: int
+    inventory: list[ObjectRef] = []
 
 
 class ShardPoint(msgspec.Struct, frozen=True):
@@ -225,7 +230,8 @@ class Catalog:
 
 def catalogs_in(destination: Destination, codec: Codec) -> dict[Catalog, list[int]]:
     """Return the catalog and the point numbers of each cluster that has points in a destination."""
-    catalogs = [Catalog(destination, codec, name) for name in sorted(destination.folders()) if name.isalnum()]
+    names = filter(_CLUSTER_ID.fullmatch, sorted(destination.folders()))  # other folders may not even be readable
+    catalogs = [Catalog(destination, codec, name) for name in names]
     return {catalog: numbers for catalog in catalogs if (numbers := catalog.numbers())}
 
 
@@ -233,7 +239,7 @@ class Uploads:
     """The objects that are being uploaded for the point `number`, each in its own thread."""
 
     def __init__(self, catalog: Catalog, number: int) -> None:
-        self._catalog, self._number = catalog, number
+        self.catalog, self._number = catalog, number
         self._running: list[BackgroundTask[ObjectRef]] = []
         self._done: dict[str, ObjectRef] = {}
         self._paths: list[str] = []
@@ -249,10 +255,10 @@ class Uploads:
         """Start an upload, and return the object's path."""
         while self.is_busy:
             self._collect(self._running[0])
-        path = self._catalog.new_path(kind, self._number, *details)
+        path = self.catalog.new_path(kind, self._number, *details)
         self._paths.append(path)
         self._running.append(
-            BackgroundTask("backup-upload", lambda pause: self._catalog.write(path, content), UNTHROTTLED)
+            BackgroundTask("backup-upload", lambda pause: self.catalog.write(path, content), UNTHROTTLED)
         )
         return path
 
@@ -271,4 +277,4 @@ class Uploads:
         """Delete all objects, because their point will not be written."""
         for task in self._running:
             task.join()
-        self._catalog.destination.delete(self._paths)
+        self.catalog.destination.delete(self._paths)

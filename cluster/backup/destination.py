@@ -47,6 +47,7 @@ class Directory:
     def __init__(self, root: Path, check_space: SpaceCheck = no_check) -> None:
         self._root, self._check_space = root, check_space
         self.location = str(root)
+        self._synced: set[Path] = set()
 
     @contextmanager
     def _explained(self, action: str, path: str) -> Iterator[None]:
@@ -72,8 +73,12 @@ class Directory:
             new_folders = [folder for folder in file.parents if not folder.exists()]
             self._check_space(file.parents[len(new_folders)], len(content))
             is_written = write_atomically(file, content, replace=replace)
-            for folder in new_folders:
-                sync_directory(folder.parent)
+            # Folders that exist already may be those of a write that failed before it had synced them.
+            own_folders = set(file.parents[: path.count("/") + 1]) - self._synced
+            for folder in own_folders.union(new_folders):
+                with suppress(PermissionError):  # the root's parent may not be readable
+                    sync_directory(folder.parent)
+            self._synced |= own_folders
             return is_written
 
     def get(self, path: str) -> bytes | None:

@@ -22,6 +22,10 @@ class DamagedObjectError(BackupError):
         self.finding = f"{location} {finding}"
 
 
+class NotReusableError(BackupError):
+    """The bodies of the previous snapshot cannot serve this one, so all of them must be uploaded."""
+
+
 class DestinationUnreachableError(BackupError):
     """The destination does not respond, so cleaning up there is pointless."""
 

@@ -13,7 +13,7 @@ class LogTail:
 
     def __init__(self, catalog: Catalog, previous: Point) -> None:
         self.previous = previous
-        self.index, self._term, self._at_ms = previous.shards[0].index, previous.shards[0].term, previous.at_ms
+        self.index, self.term, self.at_ms = previous.shards[0].index, previous.shards[0].term, previous.at_ms
         self._uploads = Uploads(catalog, previous.number + 1)
         self._paths: list[str] = []
         self._entries: list[tuple[int, bytes]] = []
@@ -23,9 +23,9 @@ class LogTail:
         """Append the next entries."""
         for term, payload in entries:
             self._entries.append((term, payload))
-            self.index, self._term, self._bytes = self.index + 1, term, self._bytes + len(payload)
+            self.index, self.term, self._bytes = self.index + 1, term, self._bytes + len(payload)
             if payload[0] == ENTRY_KIND:
-                self._at_ms = max(self._at_ms, ENTRY_HEADER.unpack_from(payload)[1])
+                self.at_ms = max(self.at_ms, ENTRY_HEADER.unpack_from(payload)[1])
         if self._bytes >= OBJECT_BYTES:
             self._flush()
 
@@ -42,11 +42,11 @@ class LogTail:
             return None
         stored = self._uploads.finish()
         log = [stored[path] for path in self._paths]
-        shard = msgspec.structs.replace(self.previous.shards[0], log=log, index=self.index, term=self._term)
+        shard = msgspec.structs.replace(self.previous.shards[0], log=log, index=self.index, term=self.term)
         return msgspec.structs.replace(
             self.previous,
             number=self.previous.number + 1,
-            at_ms=self._at_ms,
+            at_ms=self.at_ms,
             writer=writer,
             added_bytes=sum(ref.size for ref in log),
             shards=[shard],

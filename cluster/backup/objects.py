@@ -9,6 +9,7 @@ another name is rejected too. No separate hash is computed: SHA-256 would take m
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import secrets
 import struct
@@ -50,7 +51,9 @@ def read_key(path: Path) -> bytes:
     """Read a key file. Raises `PermanentError`."""
     try:
         with path.open("rb") as file:
-            text = file.read(1024).decode("utf-8-sig", errors="replace").strip()
+            content = file.read(1024)
+        is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        text = content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace").strip()
         key = bytes.fromhex(text.removeprefix(KEY_PREFIX)) if text.startswith(KEY_PREFIX) else b""
     except OSError as error:
         raise PermanentError(

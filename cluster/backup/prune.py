@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from trimaran.cluster.backup.catalog import Catalog, Kind, Point, number_of
 
-_SNAPSHOT_KINDS: tuple[Kind, ...] = ("snapshots", "state", "bodies")
+_SNAPSHOT_KINDS: tuple[Kind, ...] = ("snapshots", "state", "inventory", "bodies")
 
 
 def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
@@ -40,4 +40,5 @@ def _uploaded_for(numbers: range, paths: list[str]) -> set[str]:
 def _needed(catalog: Catalog, point: Point) -> set[str]:
     """Return the paths of the objects of a point's snapshot."""
     snapshot = catalog.snapshot(point)
-    return {ref.path for ref in (point.shards[0].snapshot, *snapshot.state, *(each.stored for each in snapshot.bodies))}
+    bodies = [each.stored for each in snapshot.bodies]
+    return {ref.path for ref in (point.shards[0].snapshot, *snapshot.state, *snapshot.inventory, *bodies)}

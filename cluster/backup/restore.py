@@ -25,7 +25,7 @@ from trimaran.cluster.backup.errors import BackupError, DamagedObjectError
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Membership, encode_membership
 from trimaran.cluster.raft.trust import mark_initialized
-from trimaran.cluster.replica.identity import IdentityError, claim_directory, initial_identity, store_name
+from trimaran.cluster.replica.identity import STAGING, IdentityError, claim_directory, initial_identity, store_name
 from trimaran.cluster.replica.side_files import write_members
 from trimaran.storage import machine
 from trimaran.storage.base.digests import WHOLE, digest_span
@@ -51,9 +51,6 @@ IDS_PER_MS = 1000
 
 CLOCK_MARGIN_MS = 3_600_000
 """Added to the time since the point, in case this machine's clock is behind the old cluster's."""
-
-STAGING = "restoring"
-"""The folder of the data directory in which the store is built. It is renamed when it is complete."""
 
 ALLOWED_FILES = frozenset({STAGING, "lost+found", "seal.key"})
 """Names that a data directory may contain and still count as empty."""
@@ -124,12 +121,15 @@ def check_empty(data: Path) -> None:
 def restore(restoration: Restoration, data: Path, node: str, store_bytes_max: int, progress: Progress) -> None:
     """Make the empty directory `data` that of `node` in the new cluster. After a `BackupError` it is still empty."""
     check_empty(data)
-    if damage := find_damage(restoration.catalog, restoration.point):
-        raise damage[0]
     staging = data / STAGING
     owner = store_name(0, node, initial_identity(node, restoration.peers).cluster)
-    with _explained(data):
+    with _explained(data), unless_pruned(restoration.catalog, restoration.point):
+        if damage := find_damage(restoration.catalog, restoration.point):
+            raise damage[0]
+        new_folders = [folder for folder in (data, *data.parents) if not folder.exists()]
         ensure_private_folder(data)
+        for folder in new_folders:
+            sync_directory(folder.parent)
         lock = _lock(data)
         try:
             shutil.rmtree(staging, ignore_errors=True)  # left by a restore that was killed
@@ -140,6 +140,20 @@ def restore(restoration: Restoration, data: Path, node: str, store_bytes_max: in
             shutil.rmtree(staging, ignore_errors=True)
             os.close(lock)
         claim_directory(data, node, restoration.peers)
+
+
+@contextmanager
+def unless_pruned(catalog: Catalog, point: Point) -> Iterator[None]:
+    """Report a missing object as damage only if its point still exists. Pruning deletes the manifest first."""
+    try:
+        yield
+    except DamagedObjectError as error:
+        if point.number in catalog.numbers():
+            raise
+        raise BackupError(
+            f"point {point.number} was deleted meanwhile, because it is older than the --keep of a running backup: "
+            "stop that process, and choose a later point"
+        ) from error
 
 
 def _lock(data: Path) -> int:

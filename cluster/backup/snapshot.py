@@ -19,6 +19,7 @@ from isal.isal_zlib import crc32
 from trimaran.cluster.backup.catalog import OBJECT_BYTES, BodiesRef, Progress, Snapshot, Uploads
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
 from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.backup.inventory import upload_inventory
 from trimaran.cluster.backup.space import SpaceCheck
 from trimaran.cluster.network.wire import BackupSnapshotRequest, BackupSnapshotResponse
 from trimaran.cluster.raft.messages import Message, SnapshotRequest
@@ -145,14 +146,17 @@ class _Installer:
         try:
             with self.read_state() as state:
                 self.applied, self.summary = applied, state.summarize()
-        except DamageError as error:
-            raise ValueError(f"the state is damaged: {error}") from error
+        except BackupError as error:
+            raise ValueError(f"the state is damaged: {error.__cause__}") from error  # the next source is tried
 
     @contextmanager
     def read_state(self) -> Iterator[SnapshotReader]:
         """Open the spooled state. Its file has no name, so that a killed process leaves nothing behind."""
-        with read_snapshot(Path(f"/proc/self/fd/{self._state_file.fileno()}")) as state:
-            yield state
+        try:
+            with read_snapshot(Path(f"/proc/self/fd/{self._state_file.fileno()}")) as state:
+                yield state
+        except DamageError as error:
+            raise BackupError(f"the state is damaged: {error}; run trimaran doctor") from error
 
     def upload_spooled(self, state: SnapshotReader) -> Iterator[None]:
         """Upload the spooled entries that the state needs. Yields after each batch."""
@@ -190,16 +194,20 @@ def take_snapshot(
 ) -> Taken:
     """Upload a snapshot that includes the entry `min_index`, and reuses the bodies of `previous`.
 
-    With `keeps_log`, the source retains the log after it. Raises `BackupError` or `StoppedError`.
+    With `keeps_log`, the source retains the log after it. Raises `NotReusableError`, `BackupError`, `StoppedError`.
     """
     with ExitStack() as stack:
         with _spool_errors():
             files = [stack.enter_context(tempfile.TemporaryFile(buffering=0)) for _ in range(2)]
         installer = _Installer(uploads, previous.index if previous is not None else 0, check_space, *files)
-        source = _receive(feed, installer, min_index, keeps_log, progress)
-        state_paths = []
+        source = _receive(feed, installer, uploads.catalog.cluster, min_index, keeps_log, progress)
+        state_paths, inventory_paths = [], []
+        with installer.read_state() as state:
+            for path in upload_inventory(state, uploads, previous):
+                feed.receive(0)  # raises if the process must stop
+                inventory_paths.append(path)
         for offset, part in installer.state_parts():
-            feed.receive(0)  # raises if the process must stop
+            feed.receive(0)
             state_paths.append(uploads.add("state", part, offset))
             progress("uploading the state", 100 * offset // installer.state_bytes)
         with installer.read_state() as state:
@@ -220,11 +228,14 @@ def take_snapshot(
         [stored[path] for path in state_paths],
         needed,
         previous.full_ms if previous is not None else now_ms,
+        [stored[path] for path in inventory_paths],
     )
     return Taken(snapshot, installer.summary, source)
 
 
-def _receive(feed: Feed, installer: _Installer, min_index: int, keeps_log: bool, progress: Progress) -> str:
+def _receive(
+    feed: Feed, installer: _Installer, cluster: str, min_index: int, keeps_log: bool, progress: Progress
+) -> str:
     """Run the transfer until the state is verified, and return the replica that sent it."""
 
     def send(node: str, message: Message) -> None:
@@ -236,6 +247,8 @@ def _receive(feed: Feed, installer: _Installer, min_index: int, keeps_log: bool,
     source, available_s = "", feed.monotonic()
     while not receiver.is_verifying:
         view, now_s = feed.view(), feed.monotonic()
+        if view.cluster not in ("", cluster):  # they were wiped, restored or recovered
+            raise ClusterUnavailableError(f"the nodes now belong to the cluster {view.cluster}: back it up again")
         for node in connected.difference(view.sources):
             receiver.disconnected(node)
         connected.clear()

@@ -27,6 +27,7 @@ from trimaran.cluster.backup.errors import (
     ClusterUnavailableError,
     DamagedObjectError,
     DestinationUnreachableError,
+    NotReusableError,
     PermanentError,
     StoppedError,
 )
@@ -97,6 +98,8 @@ class Writer:
         """The replica that retains the log for this process."""
         self._kept_after: int | None = None
         """The index after which it was last asked to retain the log."""
+        self._gap_after = 0
+        """The last point after which the log had a gap. Entries that appear there later may be of another history."""
 
     def run(self) -> None:
         """Take snapshots until `StoppedError` or `PermanentError` is raised. Other failures are retried."""
@@ -146,7 +149,14 @@ class Writer:
         number = self._number + 1
         uploads = Uploads(self._catalog, number)
         try:
-            point = self._upload_snapshot(uploads, number, newest, leader)
+            try:
+                previous = None if newest is None else self._reusable(newest, leader)
+                point = self._upload_snapshot(uploads, number, newest, previous, leader)
+            except NotReusableError as error:
+                self._listener.on_warning(f"{error}: taking a full backup")
+                uploads.discard()
+                uploads = Uploads(self._catalog, number)
+                point = self._upload_snapshot(uploads, number, newest, None, leader)
             self._read_newest()  # a second writer may have used this number, and even pruned it
         except BackupError as error:
             if not isinstance(error, DestinationUnreachableError):
@@ -176,7 +186,7 @@ class Writer:
                     f"{__version__} or later. Until then, copy the data directory of a stopped node"
                 )
             kept_after = self._kept_after if view.leader == self._source else None
-            response = self._request_log(view.leader, 0, 0, kept_after) if view.leader in view.sources else None
+            response = self._request_log(view.leader, kept_after) if view.leader in view.sources else None
             if response is not None and response.is_current and view.cluster:
                 break
             if feed.monotonic() > deadline_s:
@@ -185,7 +195,8 @@ class Writer:
         if view.cluster != self._catalog.cluster:
             for catalog, numbers in catalogs_in(self._destination, self._codec).items():
                 catalog.intact_point(numbers, len(numbers) - 1)  # raises if the destination has another key
-            self._catalog, self._number = Catalog(self._destination, self._codec, view.cluster), None
+            self._catalog = Catalog(self._destination, self._codec, view.cluster)
+            self._number, self._gap_after = None, 0
         return response
 
     def _read_newest(self) -> Point | None:
@@ -204,11 +215,13 @@ class Writer:
             "only one for each destination"
         )
 
-    def _upload_snapshot(self, uploads: Uploads, number: int, newest: Point | None, leader: BackupLogResponse) -> Point:
+    def _upload_snapshot(
+        self, uploads: Uploads, number: int, newest: Point | None, previous: Snapshot | None, leader: BackupLogResponse
+    ) -> Point:
         snapshot, summary, self._source = take_snapshot(
             self._feed,
             uploads,
-            None if newest is None else self._reusable(newest, leader),
+            previous,
             min_index=leader.applied_index,
             now_ms=leader.clock_ms,
             keeps_log=self._plan.follows,
@@ -231,7 +244,7 @@ class Writer:
         )
 
     def _reusable(self, newest: Point, leader: BackupLogResponse) -> Snapshot | None:
-        """Return the snapshot whose bodies the next one can reuse, or None if it must upload all of them."""
+        """Return the snapshot whose bodies the next one can reuse, or None. Raises `NotReusableError`."""
         catalog = self._catalog
         if newest.number != self._number:  # a later manifest is damaged, and pruning assumes an unbroken chain
             return None
@@ -244,8 +257,7 @@ class Writer:
                 if (error := catalog.check_size(bodies.stored, sizes.get(bodies.stored.path))) is not None:
                     raise error
         except DamagedObjectError as error:
-            self._listener.on_warning(f"{error.finding}: taking a full backup")
-            return None
+            raise NotReusableError(error.finding) from error
         return previous if leader.clock_ms - previous.full_ms < FULL_INTERVAL_MS else None
 
     def _commit(self, point: Point) -> None:
@@ -272,7 +284,7 @@ class Writer:
         Raises `BackupError`, or `StoppedError` after writing a last point.
         """
         feed, point = self._feed, self._read_newest()
-        if point is None or point.number != self._number:
+        if point is None or point.number != self._number or point.number == self._gap_after:
             return False
         self._use_source(self._source)
         recorded_s = feed.monotonic()
@@ -285,6 +297,7 @@ class Writer:
                 raise
             point = self._commit_log(tail)
             if not is_complete:
+                self._gap_after = point.number
                 return False
             if feed.monotonic() - recorded_s >= RECORD_S:
                 recorded_s = feed.monotonic()
@@ -319,7 +332,7 @@ class Writer:
             return None
         self._kept_after = tail.previous.shards[0].index
         for node in sorted(view.sources, key=lambda name: name != self._source):
-            response = self._request_log(node, tail.index, OBJECT_BYTES, self._kept_after)
+            response = self._request_log(node, self._kept_after, tail)
             if response is not None and response.entries is not None:
                 if node != self._source:
                     self._use_source(node)
@@ -335,9 +348,13 @@ class Writer:
         for other in set(self._feed.view().sources) - {node}:
             self._feed.send(other, BackupLogRequest(0, 0, 0, None))
 
-    def _request_log(self, node: str, after: int, size: int, keep_after: int | None) -> BackupLogResponse | None:
+    def _request_log(self, node: str, keep_after: int | None, tail: LogTail | None = None) -> BackupLogResponse | None:
+        """Return a replica's status and the entries after `tail`, or None if it does not respond."""
         feed, number = self._feed, next(self._request_numbers)
-        feed.send(node, BackupLogRequest(number, after, size, keep_after))
+        if tail is None:
+            feed.send(node, BackupLogRequest(number, 0, 0, keep_after))
+        else:
+            feed.send(node, BackupLogRequest(number, tail.index, OBJECT_BYTES, keep_after, (tail.term, tail.at_ms)))
         deadline_s = feed.monotonic() + REQUEST_TIMEOUT_S
         while feed.monotonic() < deadline_s and node in feed.view().sources:
             response = feed.receive(POLL_S)

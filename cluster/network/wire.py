@@ -340,12 +340,14 @@ class BackupLogRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
     """Requests about `size` bytes of the applied entries after index `after`. Response: `BackupLogResponse`.
 
     The replica retains the log after `keep_after`, within limits (`cluster.replica.backup_source`).
+    expected: the term of the entry `after`, and a cluster time that it does not exceed.
     """
 
     number: int
     after: int
     size: int
     keep_after: int | None
+    expected: tuple[int, int] | None = None
 
 
 class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):

@@ -66,8 +66,11 @@ class _Transfer:
 class SnapshotSender:
     """Serves snapshot requests, one at a time for each follower."""
 
-    def __init__(self, store: Store, tuning: Tuning, send: Callable[[str, Message], None]) -> None:
-        self._store, self._tuning, self._send = store, tuning, send
+    def __init__(
+        self, store: Store, tuning: Tuning, send: Callable[[str, Message], None], reserve_bytes: int = 0
+    ) -> None:
+        """`reserve_bytes` is the disk space that a copy of the state must leave free."""
+        self._store, self._tuning, self._send, self._reserve_bytes = store, tuning, send, reserve_bytes
         self._transfers: dict[str, _Transfer] = {}
         self._throttled_until_s = -inf
         self.next_s = inf
@@ -182,7 +185,8 @@ class SnapshotSender:
                 self._store.request_checkpoint()  # on an idle store, the next checkpoint could be far off
                 return None
             transfer.drop_reads()
-            transfer.copy, transfer.format = self._store.start_snapshot(), format_of(read_level(self._store))
+            transfer.copy = self._store.start_snapshot(self._reserve_bytes)
+            transfer.format = format_of(read_level(self._store))
         if not transfer.copy.ready:
             return None
         index, index_term = transfer.copy.applied

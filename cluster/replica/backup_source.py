@@ -24,6 +24,7 @@ from trimaran.cluster.raft.messages import Message, SnapshotChunk
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 ENTRY_OVERHEAD_BYTES = 1024
 """Added to the size of each entry, because a small entry occupies more of the log and of a tick than its payload."""
@@ -58,10 +59,18 @@ class BackupSource:
     """One replica's side of all backups that read from it."""
 
     def __init__(
-        self, store: Store, engine: Engine, clock: ClusterClock, tuning: Tuning, monotonic: Callable[[], float]
+        self,
+        store: Store,
+        engine: Engine,
+        clock: ClusterClock,
+        tuning: Tuning,
+        monotonic: Callable[[], float],
+        reserve_bytes: int,
     ) -> None:
+        """A copy of the state must leave `reserve_bytes` free, or the node would refuse sends."""
         self._engine, self._clock, self._tuning, self._monotonic = engine, clock, tuning, monotonic
-        self._sender = SnapshotSender(store, replace(tuning, snapshot_tick_bytes=tuning.backup_tick_bytes), self._send)
+        paced = replace(tuning, snapshot_tick_bytes=tuning.backup_tick_bytes)
+        self._sender = SnapshotSender(store, paced, self._send, reserve_bytes)
         self._readers: dict[object, _Reader] = {}
         self._numbers = count()
         self._sizes = deque[tuple[int, int]]()
@@ -80,8 +89,9 @@ class BackupSource:
         if isinstance(request, BackupLogRequest):
             reader.log_request, reader.keep_after = request, request.keep_after
             return
-        if request.request.of_state and request.keeps_log and reader.keep_after is None:
-            reader.keep_after = request.request.after
+        if request.request.of_state and request.keeps_log:
+            after = request.request.after
+            reader.keep_after = after if reader.keep_after is None else min(after, reader.keep_after)
         self._sender.on_request(reader.name, request.request, self._monotonic())
 
     def forget(self, connection: object) -> None:
@@ -122,7 +132,7 @@ class BackupSource:
     def _read_log(self, request: BackupLogRequest) -> BackupLogResponse:
         engine = self._engine
         entries: list[tuple[int, bytes]] | None = None
-        if request.after + 1 >= engine.first_index:
+        if self._continues(request):
             entries, left = [], min(request.size, self._tuning.backup_tick_bytes)
             for index in range(request.after + 1, engine.applied_index + 1):
                 if left <= 0:
@@ -134,6 +144,20 @@ class BackupSource:
         return BackupLogResponse(
             request.number, engine.name, entries, engine.applied_index, is_current, self._clock.stamp_ms()
         )
+
+    def _continues(self, request: BackupLogRequest) -> bool:
+        """Whether the applied log continues the backup's. After a rollback of the disks it is shorter, or differs.
+
+        Terms repeat after a rollback, but the entries that were written again are later than the backup.
+        """
+        engine = self._engine
+        if not engine.first_index - 1 <= request.after <= engine.applied_index:
+            return False
+        if request.expected is None or request.after < engine.first_index:
+            return True
+        (term, at_ms), entry = request.expected, engine.entry(request.after)
+        is_later = entry.payload[0] == ENTRY_KIND and ENTRY_HEADER.unpack_from(entry.payload)[1] > at_ms
+        return entry.term == term and not is_later
 
     def _send(self, name: str, chunk: Message) -> None:
         assert isinstance(chunk, SnapshotChunk)

@@ -35,6 +35,9 @@ from trimaran.storage.base.private_files import ensure_private_folder, read_priv
 
 FILE = "identity.json"
 
+STAGING = "restoring"
+"""The folder of the data directory in which a restore builds the store. It is renamed when it is complete."""
+
 
 class IdentityError(Exception):
     """The data directory belongs to another node or cluster, or is unusable. The message is meant for the operator."""
@@ -90,6 +93,11 @@ def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Ide
     try:
         ensure_private_folder(directory)
         if not os.path.lexists(path):
+            if (directory / STAGING).exists():
+                raise IdentityError(
+                    f"a restore into {directory} has not finished: wait for it, or run it again. To start without "
+                    f"its data, delete {directory / STAGING}"
+                )
             write_atomically(path, msgspec.json.encode(initial_identity(node, peers)))
     except OSError as error:
         raise IdentityError(f"the data directory {directory} cannot be used: {error.strerror}") from error

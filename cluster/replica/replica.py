@@ -113,7 +113,7 @@ class Replica:
         self._upgrades = Upgrades(store, self.engine, self._connected, self._levels)
         self._migration = self._upgrades.migration
         self._health = Health(name, self.engine, post=post, connected=self._connected, cause=damage)
-        self.backups = BackupSource(store, self.engine, self.clock, tuning, monotonic)
+        self.backups = BackupSource(store, self.engine, self.clock, tuning, monotonic, disk_reserve_bytes)
         self.scrub = Scrub(
             name,
             store,

@@ -357,8 +357,8 @@ class Store(State, Protocol):
         checkpoint needs are read.
         """
 
-    def start_snapshot(self) -> Snapshot:
-        """Start creating a snapshot of the last checkpoint, in the background."""
+    def start_snapshot(self, reserve_bytes: int = 0) -> Snapshot:
+        """Start creating a snapshot of the last checkpoint, in the background. It leaves `reserve_bytes` free."""
 
     def start_install(self) -> SnapshotInstaller:
         """Start or resume receiving a snapshot. Bodies from earlier attempts are kept."""

@@ -462,9 +462,9 @@ class DiskStore:
         )
 
     @_fail_stop
-    def start_snapshot(self) -> SnapshotFile:
+    def start_snapshot(self, reserve_bytes: int = 0) -> SnapshotFile:
         """Start creating a snapshot of the last checkpoint."""
-        return self._track(start_snapshot(self._state.tables, self._directory))
+        return self._track(start_snapshot(self._state.tables, self._directory, reserve_bytes))
 
     @_fail_stop
     def start_install(self) -> DiskSnapshotInstaller:

@@ -367,7 +367,7 @@ class MemoryStore:
             BodyBatch(after, last, self.checkpoint_index if after + 1 < first else 0, _encode(found))
         )
 
-    def start_snapshot(self) -> MemorySnapshot:
+    def start_snapshot(self, reserve_bytes: int = 0) -> MemorySnapshot:
         """Create a snapshot of the last checkpoint."""
         return MemorySnapshot(self._last_checkpoint())
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.background import in_steps
 from trimaran.storage.base.digests import WHOLE, digest_span
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import check_value
@@ -18,6 +19,9 @@ from trimaran.storage.database.snapshots import READ_BYTES
 from trimaran.storage.levels import decode_level
 
 _QUEUES = keys.queue_key(0)[:1]
+
+LiveRange = tuple[int, bytes, int, int]
+"""Needed bytes of a log entry: its index, its encoded fingerprint, and the offsets at which they begin and end."""
 
 
 class StateSummary(NamedTuple):
@@ -41,6 +45,15 @@ class SnapshotReader:
         """Whether the state needs bytes of any log entry from `first` to `last`, inclusive."""
         found = self._live.first(first)
         return found is not None and found <= last
+
+    def live_ranges(self) -> Iterator[LiveRange]:
+        """Yield the ranges that the state needs, in order."""
+        step = in_steps(self._trim)
+        for index, ranges in self._live.ranges(0, self._live.index + 1):
+            fingerprint = self._live.fingerprint(index)
+            for offset, size in ranges:
+                yield index, fingerprint, offset, offset + size
+            step(0)
 
     def release_pages(self) -> None:
         """Keep the pages that were read from adding up in this process's resident memory."""

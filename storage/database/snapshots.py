@@ -39,15 +39,17 @@ def classify_error(subject: str, error: BaseException) -> SnapshotError | Storag
     return error if isinstance(error, StorageFailure) else StorageFailure(f"{subject}: {error}")
 
 
-def start_snapshot(tables: Tables, directory: Path) -> SnapshotFile:
-    """Start copying the last checkpoint to a file in `directory`."""
+def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> SnapshotFile:
+    """Start copying the last checkpoint to a file in `directory`. It fails unless `reserve_bytes` stay free."""
     txn = tables.env.begin(buffers=True)
     checkpoint = get_checkpoint(txn, tables)
 
     def fill(descriptor: int) -> None:
         try:
             needed_bytes, available = used_bytes(txn, tables.state), free_bytes(directory)
-            if available < 2 * needed_bytes:  # this replica's own need for space has priority
+            if available < needed_bytes + max(
+                needed_bytes, reserve_bytes
+            ):  # this replica's own need for space has priority
                 raise SnapshotError(
                     f"not enough disk space for a snapshot of {needed_bytes} bytes: {available} are free"
                 )

@@ -12,12 +12,16 @@ import pytest
 from tests.backup.harness import KEY, BackedUpCluster, open_restored, restored_bodies
 from trimaran.api.http.times import timestamp
 from trimaran.cli.backup import options
+from trimaran.cli.backup import restore as restore_command
 from trimaran.cli.main import run
 from trimaran.cluster.backup import destination, restore, snapshot, space
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import BackupError
 from trimaran.cluster.backup.objects import KEY_PREFIX, Codec
+from trimaran.cluster.backup.prune import prune
 from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.replica import identity
+from trimaran.storage.database import snapshots
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.log.files import FolderFile
 from trimaran.storage.lookup import find_queue
@@ -89,8 +93,14 @@ def damage(how: str, path: Path, other: Path) -> None:
         path.write_bytes(other.read_bytes())
 
 
-@pytest.mark.parametrize("how", ["missing", "truncated", "altered", "swapped"])
-@pytest.mark.parametrize("folder", FOLDERS)
+@pytest.mark.parametrize(
+    ("folder", "how"),
+    [
+        pytest.param(folder, how, marks=() if row % 4 == column else pytest.mark.extended)
+        for row, folder in enumerate(FOLDERS)
+        for column, how in enumerate(["missing", "truncated", "altered", "swapped"])
+    ],
+)
 def test_damaged_object_is_named_and_nothing_is_restored(cli, folder, how):
     *_, other, path = sorted(Path("backups/c", folder).iterdir())
     if folder == "points":
@@ -197,7 +207,9 @@ def test_restore_accepts_a_mounted_volume_and_the_remains_of_a_killed_restore(cl
     assert ready("volume") == 8
 
 
-@pytest.mark.parametrize("when", ["from the start", "during the bodies", "during the log"])
+@pytest.mark.parametrize(
+    "when", ["from the start", "during the bodies", pytest.param("during the log", marks=pytest.mark.extended)]
+)
 def test_restore_to_a_full_disk_leaves_it_empty(cli, monkeypatch, when):
     if when == "from the start":
         monkeypatch.setattr(restore, "free_bytes", lambda path: 10)
@@ -241,3 +253,72 @@ def test_backup_does_not_fill_the_nodes_disk(single, tmp_path, monkeypatch, plac
     with pytest.raises(BackupError, match="the node uses the same disk, and needs its remaining space; free up"):
         process.snapshot()
     check(Path("/proc"), 1)  # another file system
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_key_file_works_as_editors_save_it(cli, encoding):
+    Path("saved").write_text(f" {KEY_PREFIX}{KEY.hex()}\r\n\r\n", encoding)
+    assert "is complete" in cli("verify backups --key saved")
+
+
+def test_destination_may_hold_the_folders_of_other_programs(cli):
+    Path("backups/postgres").mkdir()
+    Path("backups/postgres/points").write_text("listing this fails, like listing another user's folder")
+    assert "is complete" in cli("verify backups --key key")
+
+
+def test_directory_syncs_the_folders_that_a_failed_write_created(tmp_path, monkeypatch):
+    directory, synced = destination.Directory(tmp_path / "root"), []
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", disk_full)
+        with pytest.raises(BackupError):
+            directory.put("c/points/1", b"")
+    monkeypatch.setattr(destination, "sync_directory", synced.append)
+    directory.put("c/points/1", b"")
+    assert {tmp_path, tmp_path / "root", tmp_path / "root/c"} <= set(synced)
+
+
+def test_restore_syncs_the_folders_that_it_creates(cli, monkeypatch, tmp_path):
+    synced = []
+    monkeypatch.setattr(restore, "sync_directory", lambda path: synced.append(path.absolute()))
+    cli("restore plain --plain --data new/data")
+    assert {tmp_path, tmp_path / "new", tmp_path / "new/data"} <= set(synced)
+
+
+def test_node_does_not_start_empty_after_a_killed_restore(tmp_path):
+    (tmp_path / "restoring").mkdir()
+    with pytest.raises(identity.IdentityError, match="has not finished.*run it again"):
+        identity.claim_directory(tmp_path, "n1", {"n1": ""})
+    assert os.listdir(tmp_path) == ["restoring"]
+
+
+def test_restore_of_a_point_that_is_pruned_meanwhile_names_the_cause(cli, monkeypatch):
+    first, _ = json.loads(cli("list plain --plain --json"))["points"]
+    catalog, install = Catalog(destination.Directory(Path("plain")), Codec(None), "c"), restore._install
+    monkeypatch.setattr(restore, "_install", lambda *given: (prune(catalog, 1 << 60), install(*given)))
+    error = cli(f"restore plain --plain --data new --at {first['time']}", 1)
+    assert "point 1 was deleted" in error
+    assert "--keep" in error
+    assert os.listdir("new") == []
+
+
+def test_restore_refuses_to_replace_a_member_of_the_running_original(cli, monkeypatch):
+    async def only_the_original_runs(node, peers, cluster, term, tls):
+        return list(peers) if cluster == "c" else []
+
+    monkeypatch.setattr(restore_command, "started_peers", only_the_original_runs)
+    assert run(["keys", "seal-key", "seal.key"]) == 0
+    Path("node.toml").write_text('peers = "n1=127.0.0.1:1,n2=127.0.0.1:2"\nseal_key = "seal.key"')
+    assert "original cluster is still running on n2" in cli("restore plain --plain --data new --config node.toml", 1)
+    assert not Path("new").exists()
+
+
+def test_copy_of_the_state_leaves_the_reserve_of_its_source(tmp_path, monkeypatch):
+    with closing(BackedUpCluster(tmp_path, "a")) as cluster:
+        cluster.disk_reserve_bytes = reserve_bytes = 1 << 20
+        cluster.serve("q")
+        monkeypatch.setattr(snapshots, "free_bytes", lambda path: reserve_bytes + 1)
+        with pytest.raises(BackupError, match="not enough disk space for a snapshot"):
+            cluster.back_up()
+        monkeypatch.setattr(snapshots, "free_bytes", lambda path: 2 * reserve_bytes)
+        assert cluster.back_up().queues == 1

@@ -150,6 +150,7 @@ def test_prune_keeps_the_snapshot_and_log_of_the_oldest_wanted_point(single, tmp
     assert restored_bodies(tmp_path, single.catalog, single.catalog.point(6)) == sent
 
 
+@pytest.mark.extended
 def test_follow_continues_while_snapshots_fail(single, tmp_path):
     def fail_after_the_first(directory, size):
         if single.recorded:
@@ -168,6 +169,7 @@ def test_follow_continues_while_snapshots_fail(single, tmp_path):
     assert restored_bodies(tmp_path, single.catalog, newest(single)) == sent != []
 
 
+@pytest.mark.extended
 def test_log_retention_ends_on_a_replica_that_is_no_longer_the_source(three):
     process, (preferred, other, _) = three.writer(FOLLOW), three.view().sources
     three.stop(preferred)

@@ -5,15 +5,18 @@ import json
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from tests.backup.harness import open_restored
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
 from trimaran.cli.main import run
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.objects import Codec
+from trimaran.storage.lookup import find_queue
 
 pytestmark = pytest.mark.processes
 
@@ -101,6 +104,8 @@ async def test_restore_after_a_backup_under_load_keeps_the_history_and_reuses_no
         load.is_running = False
         await running
         assert (await cluster.ok("n2", "GET", "/v1/cluster/backup"))["last_backup"] is not None
+        elsewhere = ("--config", configs["n1"], "--data", tmp_path / "new disk")
+        assert "still running on n2, n3" in await trimaran("backup", "restore", *backups, *elsewhere, code=1)
         for node in cluster.nodes.values():
             node.kill()
             node.wipe()
@@ -131,6 +136,18 @@ async def test_restore_after_a_backup_under_load_keeps_the_history_and_reuses_no
         )
 
 
+async def test_backup_of_a_real_node_restores(tmp_path):
+    backups = (str(tmp_path / "all my bäckups"), "--plain")
+    async with Cluster(tmp_path, 1) as cluster:
+        await cluster.ok("n1", "PUT", "/v1/queues/q", {})
+        await send(cluster, "n1", "backed up")
+        await trimaran("backup", "run", *backups, "--data", cluster.nodes["n1"].directory)
+    assert run(["backup", "restore", *backups, f"--data={tmp_path}/a förk"]) == 0
+    with closing(open_restored(tmp_path / "a förk")) as store:
+        assert find_queue(store, "q").ready == 1
+
+
+@pytest.mark.extended
 async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_sigterm(tmp_path):
     backups = (tmp_path / "backups", "--plain")
     async with Cluster(tmp_path, 1) as cluster:

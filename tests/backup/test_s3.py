@@ -76,7 +76,7 @@ def url(server) -> str:
     connection.request("PUT", f"/{name}")
     assert connection.getresponse().status == 200
     connection.close()
-    return f"s3://{name}/team a/prod/"
+    return f"s3://{name}/team ä %2F+#1/prod/"
 
 
 def test_s3_backups_are_incremental_pruned_and_restorable_despite_errors(single, server, url, tmp_path):
@@ -107,6 +107,7 @@ def test_s3_manifest_is_created_only_once(url):
     assert (bucket.get("c/points/1"), bucket.get("c/points/2"), bucket.folders()) == (b"first", None, ["c"])
 
 
+@pytest.mark.extended
 def test_s3_stall_fails_the_backup_but_not_the_cluster(single, server, url, tmp_path):
     sent = single.produce("q", 3)
     server.fault = lambda method, path: "stall" if method == "PUT" else None

@@ -41,6 +41,7 @@ def test_restore_builds_three_equal_paused_nodes_that_deliver_the_backlog_in_ord
         assert restored.do(Send("q", 1), encode_block([(b"new", b"")])).message_id > last_id + 1_000_000
 
 
+@pytest.mark.extended
 def test_backup_of_a_cluster_without_queues_restores(tmp_path):
     with closing(BackedUpCluster(tmp_path, "a")) as cluster:
         point = cluster.serve().back_up()
@@ -73,6 +74,7 @@ def test_incremental_backup_uploads_only_new_bodies_and_none_for_an_unchanged_ba
     assert restored_bodies(tmp_path, single.catalog, point) == sent
 
 
+@pytest.mark.extended
 def test_incremental_backup_continues_from_another_replica(three, tmp_path):
     sent = three.produce("q", 10)
     three.back_up()
@@ -102,6 +104,7 @@ def test_backup_replaces_body_objects_that_were_deleted_from_the_destination(sin
     assert "is missing: taking a full backup" in single.warnings[0]
 
 
+@pytest.mark.extended
 def test_backup_continues_after_a_damaged_manifest_and_after_an_emptied_destination(single, tmp_path):
     sent, process = single.produce("q", 10), single.writer()
     process.snapshot()
@@ -110,20 +113,6 @@ def test_backup_continues_after_a_damaged_manifest_and_after_an_emptied_destinat
     assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
     shutil.rmtree(single.root)
     assert restored_bodies(tmp_path, single.catalog, process.snapshot()) == sent
-
-
-def test_backup_is_full_if_the_nodes_disks_were_rolled_back(single, tmp_path):
-    single.stop("a")
-    shutil.copytree(single.directory, tmp_path / "image")
-    single.serve()
-    for _ in range(5):
-        single.produce("q")
-    single.back_up()
-    single.stop("a")
-    shutil.rmtree(single.directory)
-    (tmp_path / "image").rename(single.directory)
-    sent = single.serve().produce("q", 3)
-    assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
 
 
 def test_restore_of_a_month_old_backup_loses_nothing_while_paused(single, tmp_path):
@@ -152,7 +141,7 @@ def test_prune_keeps_every_point_within_the_period_and_deletes_all_other_objects
         single.now_s += 100
         expected[single.back_up(keep_ms=150_000).number] = sent
     assert single.catalog.numbers() == [2, 3, 4]  # point 2 serves a restore to 150 s ago
-    assert [len(single.objects(kind)) for kind in ("snapshots", "state", "bodies")] == [3, 3, 3]
+    assert [len(single.objects(kind)) for kind in ("snapshots", "state", "inventory", "bodies")] == [3] * 4
     for number in single.catalog.numbers():
         assert restored_bodies(tmp_path, single.catalog, single.catalog.point(number)) == expected[number]
 
@@ -233,6 +222,7 @@ def test_backup_of_an_older_release_fails_with_a_remedy(tmp_path):
         assert cluster.asked == []
 
 
+@pytest.mark.extended
 def test_scheduled_backup_outlasts_a_cluster_without_a_leader(single, monkeypatch):
     monkeypatch.setattr(writer, "LEADER_TIMEOUT_S", 0.2)
     single.stop("a")

@@ -36,6 +36,7 @@ class MemoryCluster:
         self.last_block = b""
         """The block of messages in the latest response."""
         self._seq = 0
+        self.disk_reserve_bytes = 0
 
     # --- nodes, network and time --------------------------------------------------------------------------------------
 
@@ -75,7 +76,7 @@ class MemoryCluster:
             wall_ms=lambda: round(START_MS + (self.now_s - 1000.0) * 1000) + self.wrong_ms[name],
             rng=random.Random(name),
             tuning=self.tuning,
-            disk_reserve_bytes=0,
+            disk_reserve_bytes=self.disk_reserve_bytes,
             scrub=self.scrub,
             counters=counters,
             damage=damage,

@@ -115,7 +115,7 @@ def _flipped(payload: bytes) -> bytes:
     return payload[:-1] + bytes([payload[-1] ^ 1])
 
 
-def _copy_of_later(store: DiskStore) -> SlowCopy:
+def _copy_of_later(store: DiskStore, reserve_bytes: int = 0) -> SlowCopy:
     """Return a snapshot of the checkpoint that claims the current applied index."""
     saved = store._last_checkpoint()
     saved.applied = store.applied

@@ -276,7 +276,7 @@ class DiskStore(MemoryStore):
     def available_bytes(self) -> int:
         return super().available_bytes() if self._disk.room_bytes is None else self._disk.room_bytes
 
-    def start_snapshot(self) -> SlowCopy:
+    def start_snapshot(self, reserve_bytes: int = 0) -> SlowCopy:
         self._step()
         self._watch.copied(self)
         return SlowCopy(self, self._last_checkpoint())

@@ -152,7 +152,7 @@ class Endless:
 
 def test_snapshot_receiver_waits_for_slow_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     transfer = Transfer()
-    monkeypatch.setattr(transfer.stores["b"], "start_snapshot", Endless)
+    monkeypatch.setattr(transfer.stores["b"], "start_snapshot", lambda reserve_bytes: Endless())
     transfer.run(10 * TUNING.snapshot_timeout_s)
     assert {node for _, node, _ in transfer.requests} == {"b"}, "it gives signs of life"
     assert transfer.receiver.error is None

@@ -81,7 +81,7 @@ def restore(
             restoration = Restoration(*choose_point(catalogs, at), peers, without_keys, _now_ms())
         else:
             restoration = _from_id(restore_id.strip(), catalogs, peers, without_keys)
-            _refuse_if_started(restoration, settings)
+        _refuse_if_running(restoration, settings)
         restoring.restore(restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines())
     point, others = restoration.point, sorted(peers.keys() - {settings.node})
     if json:
@@ -131,8 +131,11 @@ def _from_id(text: str, catalogs: dict[Catalog, list[int]], peers: dict[str, str
     )
 
 
-def _refuse_if_started(restoration: Restoration, config: Config) -> None:
-    """Refuse if the new cluster has held an election. This node may have voted in it, and would not remember that."""
+def _refuse_if_running(restoration: Restoration, config: Config) -> None:
+    """Refuse if a peer is in the original cluster, which this node could never rejoin, or in the started new one.
+
+    This node may have voted in an election of the new cluster, and would not remember that.
+    """
     others = {name: address for name, address in restoration.peers.items() if name != config.node}
     if not others:
         return
@@ -146,6 +149,13 @@ def _refuse_if_started(restoration: Restoration, config: Config) -> None:
         except (SealError, TlsError, OSError) as error:
             raise CommandError(f"this node's keys must be in place before its restore: {error}") from error
         started = asyncio.run(started_peers(config.node, others, restoration.cluster, restoration.term, tls))
+        original = asyncio.run(started_peers(config.node, others, restoration.catalog.cluster, 0, tls))
+    if original:
+        raise CommandError(
+            f"the original cluster is still running on {', '.join(original)}. To repair this node, start it with an "
+            "empty data directory, and it will copy the data from the others. To replace the whole cluster with the "
+            "backup, stop all its nodes first"
+        )
     if started:
         raise CommandError(
             f"the restored cluster is already running on {', '.join(started)}: start this node with an empty data "
@@ -174,10 +184,11 @@ def verify(
     """
     with reported(), _interrupted_by_sigterm():
         catalog, point = choose_point(find_catalogs(destination, key, plain, cluster), at)
-        if damage := restoring.find_damage(catalog, point):
-            for error in damage[:-1]:
-                print_stderr(error.finding)
-            raise damage[-1]
+        with restoring.unless_pruned(catalog, point):
+            if damage := restoring.find_damage(catalog, point):
+                for error in damage[:-1]:
+                    print_stderr(error.finding)
+                raise damage[-1]
         if deep:
             defaults = Config()
             restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms())
