@@ -118,8 +118,13 @@ def check_empty(data: Path) -> None:
         )
 
 
-def restore(restoration: Restoration, data: Path, node: str, store_bytes_max: int, progress: Progress) -> None:
-    """Make the empty directory `data` that of `node` in the new cluster. After a `BackupError` it is still empty."""
+def restore(
+    restoration: Restoration, data: Path, node: str, store_bytes_max: int, progress: Progress, *, rereads: bool = False
+) -> None:
+    """Make the empty directory `data` that of `node` in the new cluster. After a `BackupError` it is still empty.
+
+    With `rereads`, every needed body is read back. Otherwise only the fingerprints of their entries are compared.
+    """
     check_empty(data)
     staging = data / STAGING
     owner = store_name(0, node, initial_identity(node, restoration.peers).cluster)
@@ -133,7 +138,7 @@ def restore(restoration: Restoration, data: Path, node: str, store_bytes_max: in
         lock = _lock(data)
         try:
             shutil.rmtree(staging, ignore_errors=True)  # left by a restore that was killed
-            _build(restoration, staging, owner, store_bytes_max, progress)
+            _build(restoration, staging, owner, store_bytes_max, progress, rereads)
             staging.rename(data / "shard-0")
             sync_directory(data)
         finally:
@@ -180,7 +185,9 @@ def _explained(data: Path) -> Iterator[None]:
         ) from error
 
 
-def _build(restoration: Restoration, directory: Path, owner: str, bytes_max: int, progress: Progress) -> None:
+def _build(
+    restoration: Restoration, directory: Path, owner: str, bytes_max: int, progress: Progress, rereads: bool
+) -> None:
     catalog, point = restoration.catalog, restoration.point
     _check_level(point.level)
     snapshot, log = catalog.snapshot(point), catalog.log_of(point)
@@ -198,7 +205,7 @@ def _build(restoration: Restoration, directory: Path, owner: str, bytes_max: int
 
     with closing(DiskStore(directory, bytes_max=bytes_max, identity=owner)) as store:
         try:
-            _install(store, snapshot, fetch(_objects(snapshot, [])), progress)
+            _install(store, snapshot, fetch(_objects(snapshot, [])), progress, rereads)
         except ValueError as error:
             raise BackupError(f"point {point.number} is inconsistent: {error}. Choose another with --at") from error
     with closing(DiskStore(directory, bytes_max=bytes_max, identity=owner)) as store:
@@ -222,9 +229,12 @@ def _check_level(level: int) -> None:
         )
 
 
-def _install(store: DiskStore, snapshot: Snapshot, contents: Iterator[bytes], progress: Progress) -> None:
+def _install(
+    store: DiskStore, snapshot: Snapshot, contents: Iterator[bytes], progress: Progress, rereads: bool
+) -> None:
     """Install a snapshot from the contents of its body objects and then its state objects. Raises `ValueError`."""
     installer = store.start_install()
+    installer.allows_missing_bodies = rereads  # it then reads them, to list those that are missing
     for bodies in snapshot.bodies:
         data = next(contents)
         while installer.is_busy:
@@ -240,6 +250,8 @@ def _install(store: DiskStore, snapshot: Snapshot, contents: Iterator[bytes], pr
     while not installer.checked:
         progress("verifying the state", 100)
         time.sleep(10 * POLL_S)
+    if installer.missing_entries:
+        raise ValueError(f"the bodies of entry {min(installer.missing_entries)} are incomplete")
     installer.finish()
 
 

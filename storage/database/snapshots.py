@@ -47,9 +47,7 @@ def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> Snaps
     def fill(descriptor: int) -> None:
         try:
             needed_bytes, available = used_bytes(txn, tables.state), free_bytes(directory)
-            if available < needed_bytes + max(
-                needed_bytes, reserve_bytes
-            ):  # this replica's own need for space has priority
+            if available - needed_bytes < max(needed_bytes, reserve_bytes):  # this replica's own needs have priority
                 raise SnapshotError(
                     f"not enough disk space for a snapshot of {needed_bytes} bytes: {available} are free"
                 )

@@ -315,7 +315,7 @@ def test_restore_refuses_to_replace_a_member_of_the_running_original(cli, monkey
 
 def test_copy_of_the_state_leaves_the_reserve_of_its_source(tmp_path, monkeypatch):
     with closing(BackedUpCluster(tmp_path, "a")) as cluster:
-        cluster.disk_reserve_bytes = reserve_bytes = 1 << 20
+        cluster.disk_reserve_bytes = reserve_bytes = 16 << 20
         cluster.serve("q")
         monkeypatch.setattr(snapshots, "free_bytes", lambda path: reserve_bytes + 1)
         with pytest.raises(BackupError, match="not enough disk space for a snapshot"):

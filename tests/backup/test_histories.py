@@ -5,7 +5,8 @@ import shutil
 import pytest
 
 from tests.backup.harness import restored_bodies
-from trimaran.cluster.backup import inventory
+from trimaran.cli.main import run
+from trimaran.cluster.backup import inventory, snapshot
 from trimaran.cluster.backup.errors import BackupError
 from trimaran.cluster.backup.writer import Plan
 from trimaran.storage.operations.queues import PutQueue
@@ -57,6 +58,22 @@ def test_rollback_that_revives_acked_messages_causes_a_full_backup(single, tmp_p
         single.do(PutQueue("other", QueueSettings()))
     assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
     assert "taking a full backup" in single.warnings[0]
+
+
+@pytest.mark.extended
+def test_deep_verify_finds_an_entry_that_lacks_some_of_its_bodies(single, monkeypatch, capsys):
+    monkeypatch.setattr(snapshot, "upload_inventory", lambda *_: iter(()))
+    single.produce("q", 4, 50_000)
+    roll_back = take_image(single)
+    single.consume("q", 3)
+    single.checkpoint()
+    single.writer(key=None).snapshot()
+    roll_back()
+    for _ in range(6):
+        single.do(PutQueue("other", QueueSettings()))
+    single.writer(key=None).snapshot()
+    assert run(["backup", "verify", str(single.root), "--plain", "--deep"]) == 1
+    assert "are incomplete" in capsys.readouterr().err
 
 
 def test_backup_stays_incremental_across_acks_and_restarts(single, tmp_path, monkeypatch):

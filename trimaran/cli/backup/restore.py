@@ -194,7 +194,7 @@ def verify(
             restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms())
             with tempfile.TemporaryDirectory(prefix="trimaran-verify-") as folder:
                 bytes_max = max(defaults.store_bytes_max, shutil.disk_usage(folder).free)
-                restoring.restore(restoration, Path(folder), defaults.node, bytes_max, ProgressLines())
+                restoring.restore(restoration, Path(folder), defaults.node, bytes_max, ProgressLines(), rereads=True)
     result = "restores, and has the right digest" if deep else "is complete"
     print_line(f"point {point.number} of {timestamp(point.at_ms)} {result}")
     return Exit.DONE
