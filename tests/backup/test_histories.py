@@ -88,6 +88,7 @@ def test_backup_stays_incremental_across_acks_and_restarts(single, tmp_path, mon
     assert (restored_bodies(tmp_path, single.catalog, point), single.warnings) == (sent[7:], [])
 
 
+@pytest.mark.extended
 def test_backup_is_full_if_the_previous_inventory_is_damaged(single, tmp_path):
     sent = single.produce("q", 3)
     single.back_up()

@@ -51,7 +51,11 @@ def test_point_in_time_restore_to_just_before_a_purge(single, tmp_path):
     assert restored_bodies(tmp_path, catalog, purged) == []
 
 
-@pytest.mark.parametrize("is_raised", [False, True], ids=["a backup at level 7", "a raise in the log"])
+@pytest.mark.parametrize(
+    "is_raised",
+    [pytest.param(False, marks=pytest.mark.extended), True],
+    ids=["a backup at level 7", "a raise in the log"],
+)
 def test_restore_reaches_level_8_from(tmp_path, is_raised):
     with closing(BackedUpCluster(tmp_path, "a")) as cluster:
         cluster.level_max["a"] = 7

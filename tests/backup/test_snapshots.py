@@ -50,6 +50,7 @@ def test_backup_of_a_cluster_without_queues_restores(tmp_path):
         assert restored.produce("q") == restored.consume("q")
 
 
+@pytest.mark.extended
 def test_state_in_several_objects_restores(single, tmp_path, monkeypatch):
     monkeypatch.setattr(snapshot, "OBJECT_BYTES", 4096)  # the last object then holds only the checksum
     sent = single.produce("q", 3)
@@ -96,6 +97,7 @@ def test_backup_is_full_again_after_a_week(single, monkeypatch):
     assert len(single.objects("bodies")) == 1
 
 
+@pytest.mark.extended
 def test_backup_replaces_body_objects_that_were_deleted_from_the_destination(single, tmp_path):
     sent = single.produce("q", 10)
     single.back_up()
@@ -146,6 +148,7 @@ def test_prune_keeps_every_point_within_the_period_and_deletes_all_other_objects
         assert restored_bodies(tmp_path, single.catalog, single.catalog.point(number)) == expected[number]
 
 
+@pytest.mark.extended
 def test_prune_keeps_older_bodies_that_only_the_oldest_kept_point_needs(single, tmp_path):
     sent = single.produce("q", 3)
     single.back_up()
@@ -204,7 +207,7 @@ def test_backup_with_the_wrong_key_writes_nothing(single, first, second, message
     assert sorted(single.root.rglob("*")) == before
 
 
-@pytest.mark.parametrize("key", [KEY, None], ids=["encrypted", "plain"])
+@pytest.mark.parametrize("key", [KEY, pytest.param(None, marks=pytest.mark.extended)], ids=["encrypted", "plain"])
 def test_encryption_hides_the_bodies(single, tmp_path, key):
     sent = single.produce("q", 3, 5000)
     point = single.writer(key=key).snapshot()
