@@ -5,7 +5,7 @@ from trimaran.api.openapi.examples import Example
 _AT = "2023-11-14T22:13:20.000Z"
 _KEY_ID = "TRIEXAMPLEEXAMPLE234"
 _NEW_KEY = {"roles": ["producer"], "queues": ["orders*"], "note": "shop"}
-_KEY = {"id": _KEY_ID, **_NEW_KEY, "created": _AT}
+_KEY = {"id": _KEY_ID, **_NEW_KEY, "created": _AT, "last_used": None}
 _QUOTA = {"pattern": "shop-*", "limits": {"queues": 50}}
 _USED = {"queues": 3, "topics": 0, "schedules": 1, "parties": 0}
 _CLUSTER = {
@@ -25,6 +25,8 @@ _CHANGE = {
     "refusal": "",
     "times": 1,
     "node": "n1",
+    "key_note": "deployments",
+    "details": [],
 }
 _BACKUP = {"last_backup": "2030-01-31T08:00:00.000Z", "every_ms": 900_000, "restored_to": None, "paused": False}
 _ADDRESS, _NEW_ADDRESS = {"address": "10.0.0.4:7800"}, {"address": "10.0.0.5:7800"}
@@ -46,7 +48,7 @@ OPERATOR_EXAMPLES = (
     Example("DELETE /v1/cluster/backup", status=204),
     Example("POST /v1/cluster/resume", status=204),
     Example("POST /v1/keys", _NEW_KEY, 201, {**_KEY, "secret": "example-secret"}),
-    Example("GET /v1/keys", response={"keys": [_KEY]}),
+    Example("GET /v1/keys", response={"keys": [_KEY], "silent": []}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),
     Example(f"DELETE /v1/keys/{_KEY_ID}", status=204),
     Example("GET /healthz", response={"status": "alive"}),

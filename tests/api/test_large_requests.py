@@ -42,8 +42,8 @@ async def url():
 
 @pytest.mark.parametrize("name", large_requests.ATTACKS)
 async def test_large_request_is_refused_unread_or_decoded_by_the_child_process(url, name, monkeypatch):
-    decoded, read = [], DecoderProcess.read
-    monkeypatch.setattr(DecoderProcess, "read", lambda *arguments: decoded.append(name) or read(*arguments))
+    decoded, read = [], DecoderProcess.read_for
+    monkeypatch.setattr(DecoderProcess, "read_for", lambda *arguments: decoded.append(name) or read(*arguments))
     assert await large_requests.ATTACKS[name](url) == STATUSES.get(name, 413)
     assert bool(decoded) == (name not in NOT_FOR_THE_DECODER)
 

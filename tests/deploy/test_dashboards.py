@@ -23,6 +23,7 @@ from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
 from trimaran.api.overview.problems import BACKLOG_AGE_MS
 from trimaran.api.overview.stuck import FAILURES_MIN
 from trimaran.cli.main import run
+from trimaran.storage.operations.backup import RecordBackup
 
 CHOSEN = {"$job": "trimaran", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
 QUERIES = [each for board in DASHBOARDS for row in board.rows for panel in row for each in panel.queries.items()]
@@ -70,6 +71,7 @@ async def scraped(monkeypatch: pytest.MonkeyPatch) -> list[Sample]:
             nack = {"receipts": await receipts(node, "ledger", 1), "delay_ms": delay_ms}
             await ask(node, "POST", "/v1/queues/ledger/nack", nack)
         await ask(node, "PUT", "/v1/schedules/s", {"queue": "orders", "every_ms": 1000, "message": {"body": "x"}})
+        await node.client.submit(RecordBackup(1, 60_000), timeout_ms=1000)
         node.client.lead()
         node.client.pass_time(1000)
         async with node.http.get("/metrics") as answer:

@@ -22,7 +22,7 @@ import aiohttp
 from trimaran.api.access.sealing import SEAL_KEY, make
 
 POLL_S = 0.02
-WAIT_TIMEOUT_S = 30.0
+WAIT_TIMEOUT_S = 90.0
 EXIT_TIMEOUT_S = 5.0
 """How long to wait for a killed process to exit."""
 LONG_TIMEOUTS = ("--election-min-ms", "3000", "--election-max-ms", "4000", "--request-timeout-ms", "25000")

@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter, Token
 
@@ -14,6 +14,7 @@ from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.api.input.values import parse_duration_ms
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
+UNFOLDED_NAME_MAX = 32
 DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
@@ -88,11 +89,15 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, num
     from rich.table import Table
 
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
-    for column in columns:
-        table.add_column(column, justify="right" if column in numbers else "left", overflow="fold")
-    for row in rows:
+    cells = [[_cell(value) for value in row] for row in rows]
+    # The first column has names or ids, which are hard to copy if they are folded.
+    has_short_names = all(len(row[0]) <= UNFOLDED_NAME_MAX for row in cells)
+    for position, column in enumerate(columns):
+        justify: Literal["right", "left"] = "right" if column in numbers else "left"
+        table.add_column(column, justify=justify, overflow="fold", no_wrap=position == 0 and has_short_names)
+    for row in cells:
         # Markup is switched off below, so users' text cannot be interpreted as formatting.
-        table.add_row(*(_cell(value) for value in row))
+        table.add_row(*row)
     Console(markup=False, highlight=False).print(table)
 
 
