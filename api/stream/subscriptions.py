@@ -219,7 +219,9 @@ class Pool:
     def _wait_ms(self) -> int:
         if self._renewal_phase_s is None:  # an older leader would let an auto-deleting queue expire during a long wait
             return WAIT_MS_MAX
-        return 1000 * RENEWAL_S - int(1000 * (time.monotonic() + self._renewal_phase_s)) % (1000 * RENEWAL_S)
+        wait_ms = 1000 * RENEWAL_S - int(1000 * (time.monotonic() + self._renewal_phase_s)) % (1000 * RENEWAL_S)
+        # A renewed receive loses its place among the waiting ones, so it must not wait less than a long poll.
+        return wait_ms if wait_ms >= WAIT_MS_MAX else wait_ms + 1000 * RENEWAL_S
 
     async def _format(self, outcome: Received, block: memoryview) -> list[Any]:
         _, raw, body_json = self._source

@@ -200,7 +200,8 @@ async def test_flood_from_a_client_that_does_not_read_stops_being_read(node: Gat
         [stream] = streams_of(node).open
         writer.write(flood * 100)
         await until(lambda: stream.is_congested and not (stream._is_reading or stream.in_flight or stream._deferred))
-        assert 0 < node.budget.held < 2 * MIB
+        # The errors of all requests in flight may be written at once. Those of the whole flood take several times more.
+        assert 0 < node.budget.held < 4 * MIB
         async with connect(node) as other:
             await other.call("send", "jobs", {"body": "a"})
 

@@ -39,7 +39,7 @@ async def test_idle_subscription_waits_long_only_from_level_8(
             await peer.subscribe(number, "jobs", consumer=f"worker-{number}")
         await peer.call("credit", 1, 0)
     waits = {each.wait_ms for each in node.client.asked if isinstance(each, Receive)}
-    assert waits == {20_000} if level == 7 else (min(waits) > 0 and 20_000 < max(waits) <= 180_000)
+    assert waits == {20_000} if level == 7 else (min(waits) >= 20_000 and 20_000 < max(waits) < 200_000)
 
 
 async def test_credit_can_be_lowered_while_a_receive_waits(node: Gateway) -> None:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.processes.nodes import free_ports
-from trimaran import NotFound, TooLarge, Unavailable
+from trimaran import AsyncClient, NotFound, TooLarge, Unavailable
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.testing import InMemoryCluster
 
@@ -124,3 +124,20 @@ async def test_enqueue_timeout_ends_the_wait_for_a_silent_node():
     for writer in writers:
         writer.close()
     await app.close()
+
+
+async def test_queue_that_is_deleted_while_a_worker_sets_it_up_is_created_again(monkeypatch):
+    app = App(queues={"small": {"body_bytes_max": 100}})
+    with InMemoryCluster() as cluster:
+        async with AsyncClient(cluster.url) as client:
+            queue = await client.queue("small", str).create()
+            request = client.nodes.request
+
+            async def delete_before_change(method, path, *arguments, **options):
+                if method == "PATCH":
+                    await request("DELETE", path)
+                return await request(method, path, *arguments, **options)
+
+            monkeypatch.setattr(client.nodes, "request", delete_before_change)
+            await app.create_queue(queue)
+            assert (await queue.info())["settings"]["body_bytes_max"] == 100

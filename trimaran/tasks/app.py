@@ -13,7 +13,7 @@ from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
-from trimaran.client.errors import AccessDenied, Conflict
+from trimaran.client.errors import AccessDenied, Conflict, NotFound
 from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
@@ -311,6 +311,12 @@ class App(Aliased):
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
         """Create a task queue, or apply the settings given in `queues` to it. Make it allow its tasks' `attempts`."""
+        try:
+            await self._set_up_queue(queue)
+        except NotFound:  # It was deleted between two requests, or this access key cannot create it.
+            await self._set_up_queue(queue)
+
+    async def _set_up_queue(self, queue: AsyncQueue[Any]) -> None:
         given = self.queues.get(queue.name, {})
         params = encode_settings({**DEFAULT_QUEUE_SETTINGS, **given})
         try:

@@ -8,7 +8,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
 LAST = HERE / "last.pyz"
-CLIENT = ("trimaran/__init__.py", "trimaran/client/*.py", "trimaran/tasks/*.py")
+CLIENT = ("trimaran/__init__.py", "trimaran/client/**/*.py", "trimaran/tasks/**/*.py")
 
 
 def freeze(archive: Path) -> Path:
