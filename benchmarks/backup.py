@@ -102,6 +102,7 @@ async def measure(directory: Path, size: int, body_bytes: int, baseline_s: float
         first = asyncio.ensure_future(asyncio.to_thread(backup, *command))
         during = await latency_during(flow, first)
         await flow.request("POST", "/purge", {})
+        await asyncio.to_thread(backup, *command)  # this stores the log of the measured sends
         bodies = set(stored.glob("*/*/bodies/*"))
         second = await asyncio.to_thread(backup, *command)
         new_bodies = len(set(stored.glob("*/*/bodies/*")) - bodies)
@@ -121,14 +122,14 @@ async def measure(directory: Path, size: int, body_bytes: int, baseline_s: float
 
     print_line(f"{size / 1e9:g} GB in messages of {body_bytes:,} bytes")
     print_line(f"stored: {sum(path.stat().st_size for path in files_in(stored)) / MIB:,.0f} MiB")
-    for name, usage in {"first backup": first.result(), "second backup": second, "restore": restore}.items():
+    for name, usage in {"first backup": first.result(), "unchanged backlog": second, "restore": restore}.items():
         print_line(f"{name}: {usage.seconds:.1f} s, with {usage.cpu_s:.1f} s of CPU")
     print_line(f"copy: {copy_s:.1f} s")
     print_line(f"sends without a backup: {without}\nsends during the backup: {during}")
     results = [
         ("p99 of sends, during / without", during.p99_ms / without.p99_ms, LATENCY_RATIO_MAX),
         ("time, restore / copy", restore.seconds / copy_s, RESTORE_RATIO_MAX),
-        ("body objects of the second backup", new_bodies, 0),
+        ("body objects of an unchanged backlog", new_bodies, 0),
         *((f"peak MiB, {name}", peak, MEMORY_MIB_MAX) for name, peak in peaks.items()),
     ]
     rows = [(name, f"{value:.2f}", f"{limit:g}", value <= limit) for name, value, limit in results]
