@@ -118,9 +118,15 @@ async def test_supervisor_replaces_killed_workers_and_none_outlives_it(cluster: 
         job = await shop.quick.aenqueue(1)
         assert await job.result(TIMEOUT_S) == 1
 
+        def is_worker(pid: int) -> bool:
+            try:
+                return b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()
+            except (FileNotFoundError, ProcessLookupError):  # it has just been reaped
+                return False
+
         def children() -> list[int]:
             item = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
-            return [pid for pid in map(int, item) if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+            return [pid for pid in map(int, item) if is_worker(pid)]
 
         async def two(but: tuple[int, ...] = ()) -> list[int]:
             found = children()
