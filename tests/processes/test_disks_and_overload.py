@@ -79,6 +79,7 @@ async def test_full_disk_on_leader_causes_handover_and_no_send_fails(tmp_path: P
         assert (await cluster.counts(full, "q"))["ready"] == sent + 10
 
 
+@pytest.mark.extended
 async def test_snapshot_restores_wiped_follower_while_the_leader_serves(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
@@ -154,6 +155,7 @@ async def test_startup_fails_on_an_unusable_directory(tmp_path: Path, trouble: s
             await run("umount", str(place))
 
 
+@pytest.mark.extended
 async def test_startup_fails_on_another_nodes_store(tmp_path: Path) -> None:
     for name in ("one", "two"):
         (tmp_path / name).mkdir()

@@ -58,6 +58,7 @@ def check(found: Findings) -> None:
     assert found.sent > 100
 
 
+@pytest.mark.extended
 async def test_failover_after_leader_kill_fails_no_request(run: Run) -> None:
     found = await run([None, None], False)
     check(found)

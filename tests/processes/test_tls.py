@@ -70,6 +70,7 @@ async def progress(load: Load, messages: int) -> None:
     await eventually(received, f"{messages} more messages are received")
 
 
+@pytest.mark.extended
 async def test_tls_failover_fails_no_request_on_other_nodes(cluster: TlsCluster) -> None:
     leader = await cluster.leader()
     load = Load(cluster, [name for name in cluster.nodes if name != leader])
@@ -132,6 +133,7 @@ async def test_tls_certificates_and_ca_rotate_without_downtime(cluster: TlsClust
     assert await attack(cluster.port("n1"), hello(cluster, "n2"), outsider) == b""
 
 
+@pytest.mark.extended
 async def test_tls_invalid_new_certificates_are_reported_and_not_used(cluster: TlsCluster, tmp_path: Path) -> None:
     (tmp_path / "certs" / "n1" / "node.crt").write_text("nonsense")
     await cluster.told("n1", "new certificates cannot be used, the old ones stay in use")

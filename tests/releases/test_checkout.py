@@ -16,6 +16,7 @@ PRODUCT_FILE = re.compile(r"^# code object from '?(/\S*/(?:api|cluster|storage)/
 
 @pytest.mark.processes
 @pytest.mark.parametrize("name", RELEASES)
+@pytest.mark.extended
 async def test_checkout_supplies_the_code_of_every_process_of_a_node(name, tmp_path):
     old = checkout(name)
     cluster = Cluster(tmp_path, count=1)

@@ -54,7 +54,7 @@ def test_invariants_hold_under_random_faults(seed: int) -> None:
     [
         ("never-syncs", ["power_cut"]),
         ("acks-before-sync", ["crash_before_sync"]),
-        ("admits-immediately", ["wipe_sole_follower"]),
+        pytest.param("admits-immediately", ["wipe_sole_follower"], marks=pytest.mark.extended),
         ("accepts-stale-receipts", ["kill"]),
         ("counts-stale-acks", ["reelected_leader"]),
         ("snapshot-drops-log-suffix", ["snapshot_behind_log"]),
