@@ -32,7 +32,7 @@ DELAYS_MS = (0, 500, 3000)
 """The send delays used for delayed queues."""
 CREDIT_MAX = 8
 """The largest credit of a subscription. It is small, because credit that is left after a failure excuses messages."""
-SUBSCRIPTION_IDLE_S = 3.0
+SUBSCRIPTION_IDLE_S = 1.0
 """A consumer gives up subscriptions that deliver nothing for this long."""
 
 
@@ -105,6 +105,8 @@ class Load:
         self.consumers: list[asyncio.Task[None]] = []
         self._stopped = asyncio.Event()
         self._streams = Streams()
+        self._nonempty: list[str] = []
+        """While draining, the queues that still had messages at the last count. Consumers do not wait on the others."""
         self._began_s = time.monotonic()
 
     def start(self) -> None:
@@ -132,7 +134,8 @@ class Load:
         async def empty() -> bool:
             ended = [task for task in self.consumers if task.done()]
             await asyncio.gather(*ended)  # re-raises a consumer's exception
-            return not sum([await self._counted(queue) for queue in self.profile.queues])
+            self._nonempty = [queue for queue in self.profile.queues if await self._counted(queue)]
+            return not self._nonempty
 
         await eventually(empty, "the queues are empty", DRAIN_S)
         self.consuming = False
@@ -232,7 +235,7 @@ class Load:
         profile, rng = self.profile, random.Random(f"{self.seed}/{client}")
         params = {"max": profile.receive_max, "wait_ms": profile.wait_ms, "lease_ms": profile.lease_ms}
         while self.consuming:
-            queue = rng.choice(profile.queues)
+            queue = rng.choice(self._nonempty or profile.queues)
             if queue in profile.subscribed_queues and (stream := await self._stream(rng, rng.choice(self.names))):
                 await self._subscribe(rng, stream, queue)
                 continue
