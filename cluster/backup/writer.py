@@ -52,7 +52,7 @@ LOG_POINT_S = 10.0
 """Interval between log points. None is written while the log does not grow."""
 
 RECORD_S = 60.0
-"""Interval at which the cluster is told of new log points."""
+"""Interval at which new log points are reported to the cluster."""
 
 RETRY_S = (1.0, 60.0)
 """Initial and maximum backoff after a failure. It doubles each time."""

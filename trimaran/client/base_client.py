@@ -19,7 +19,7 @@ class RunningSubscription(Protocol):
 
     @property
     def on_stop(self) -> Callable[[Exception | None], None]:
-        """Tells the subscription's owner that it has stopped."""
+        """Notifies the subscription's owner that it has stopped."""
 
     async def stop(self) -> None:
         """Stop delivering."""

@@ -21,7 +21,7 @@ def is_gevent_active() -> bool:
 
 
 def unpatched(module: str, name: str) -> Any:
-    """Return a member of the standard library as it was before gevent replaced it."""
+    """Return the original of a standard library member that gevent may have patched."""
     monkey = sys.modules.get("gevent.monkey")
     return getattr(import_module(module), name) if monkey is None else monkey.get_original(module, name)
 
@@ -48,7 +48,7 @@ def start_thread(run: Callable[[], object], name: str) -> bool:
 def _is_uwsgi_master() -> bool:
     """Whether uWSGI will fork its workers from this process.
 
-    It forks without telling Python. If another thread is waiting for the GIL at that moment, the worker hangs.
+    It forks without notifying Python. If another thread is waiting for the GIL at that moment, the worker hangs.
     """
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id"):

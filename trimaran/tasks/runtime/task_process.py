@@ -163,7 +163,7 @@ def _not_started(cause: str) -> RetryLater:
 
 
 class _Runner(LocalRunner):
-    """Tells the worker process when the function runs, and when to kill this process."""
+    """Notifies the worker process when the function runs, and when to kill this process."""
 
     def __init__(self, app: App, parent: Parent) -> None:
         super().__init__(app)
