@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
+import sys
+from collections.abc import Iterator
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 # Tests trust no public CA. Loading the system's would add a fifth to the start of every process that imports aiohttp.
@@ -16,3 +20,23 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # The time that generating inputs takes depends on machine load, and says nothing about correctness.
 settings.register_profile("any-machine", suppress_health_check=[HealthCheck.too_slow], deadline=None)
 settings.load_profile("any-machine")
+
+
+async def _stop_in_memory_shards() -> int:
+    """Cancel the timers of the in-memory shards on this event loop, and return how many were ticking."""
+    loop, shard = asyncio.get_running_loop(), sys.modules["trimaran.testing.node"]._Shard
+    callbacks = [(each, each._callback) for each in (*loop._scheduled, *loop._ready)]
+    timers = [each for each, callback in callbacks if getattr(callback, "__func__", None) is shard._tick]
+    for timer in timers:
+        timer.cancel()
+    return len(timers)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_cluster_left_running() -> Iterator[None]:
+    """Fail a module that leaves an `InMemoryCluster` ticking in the background thread, which outlives the module."""
+    yield
+    background = sys.modules.get("trimaran.client.background")
+    if "trimaran.testing.node" in sys.modules and background.LOOP._has_thread:
+        running = background.in_background(_stop_in_memory_shards())
+        assert not running, f"this module left {running} InMemoryCluster running: leave each one's `with` block"

@@ -12,6 +12,7 @@ PySyncObj's private methods call each other through `self`, so a subclass overri
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from operator import attrgetter
@@ -89,8 +90,11 @@ def _log_alias(name: str) -> property:
     return property(attrgetter(f"_log.{name}"), lambda self, value: setattr(self._log, name, value))
 
 
-class _Clock:
-    """Replaces PySyncObj's module-level clock. Each engine installs its own clock before it calls PySyncObj."""
+class _Clock(threading.local):
+    """Replaces PySyncObj's module-level clock. Each engine installs its own clock before it calls PySyncObj.
+
+    The clock is per thread, because in-memory clusters may run in several threads of one process.
+    """
 
     read: Callable[[], float] = staticmethod(time.monotonic)
 

@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from trimaran import NotFound
+from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD
 from trimaran.testing import InMemoryCluster
 
 
@@ -44,6 +45,13 @@ async def test_each_cluster_starts_empty() -> None:
             with pytest.raises(NotFound):
                 await client.queue("q").info()
             await client.queue("q").create()
+
+
+async def test_stopped_cluster_is_not_woken_by_a_late_frame() -> None:
+    async with InMemoryCluster() as client:
+        shard = client.node.shard
+    shard.send(CANCEL, CANCEL_PAYLOAD.pack(1, 1))  # as for a long poll that the shutdown ended
+    assert shard._timer.cancelled()
 
 
 def test_blocking_client_can_advance_time() -> None:

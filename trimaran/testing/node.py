@@ -68,6 +68,7 @@ class _Shard(Gateway):
             disk_reserve_bytes=0,
         )
         self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = False
 
     async def start(self) -> None:
         """Advance the clock until the replica has become the leader."""
@@ -81,6 +82,7 @@ class _Shard(Gateway):
 
     async def close(self) -> None:
         """Stop the shard, discarding its data."""
+        self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
         await super().close()
@@ -170,6 +172,8 @@ class _Shard(Gateway):
         self._wake_in(self._replica.next_wakeup() - self._now_s())
 
     def _wake_in(self, delay_s: float) -> None:
+        if self._is_closed:  # Requests that the shutdown ended still send frames, and each tick schedules the next.
+            return
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(max(0.0, delay_s), self._tick)

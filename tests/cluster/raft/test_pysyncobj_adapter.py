@@ -6,6 +6,7 @@ import importlib.util
 import os
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pysyncobj.syncobj
@@ -107,6 +108,23 @@ def test_each_engine_uses_its_own_clock() -> None:
     early, late = EngineHarness("a"), EngineHarness("a")
     late.wait(5.0)
     late.tick()
+    early.tick()
+    assert late.engine.is_leader
+    assert not early.engine.is_leader
+
+
+def test_engine_keeps_its_clock_while_another_thread_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
+    early, late = EngineHarness("a"), EngineHarness("a")
+    late.wait(5.0)
+    do_tick = RaftCore.doTick
+
+    def tick_after_the_other_thread(core: RaftCore, timeout_s: float) -> None:
+        monkeypatch.undo()
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(late.tick).result()
+        do_tick(core, timeout_s)
+
+    monkeypatch.setattr(RaftCore, "doTick", tick_after_the_other_thread)
     early.tick()
     assert late.engine.is_leader
     assert not early.engine.is_leader
