@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -60,6 +61,13 @@ class Channel(asyncio.Protocol, ABC):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport
         self._unsent: list[tuple[str, int, Any]] = []
+        self._backlog: deque[memoryview] = deque()
+        """Encoded output that the transport has not been given yet."""
+        self._backlog_bytes = 0
+        self._is_paused = self._holds_back = False
+        """Whether the transport is full, and whether output then stays in the backlog. As soon as the client reads a
+        little, a TLS transport passes on all that it holds and stops reporting it, so it must never hold much.
+        """
         self._is_reading, self._is_flush_due, self._is_over_budget = True, False, False
         self._is_lost = self._is_suspended = self._was_pinged = False
         self._deferred: asyncio.Task[None] | None = None
@@ -83,6 +91,7 @@ class Channel(asyncio.Protocol, ABC):
         """Take over the connection."""
         self._transport, self.is_open = cast(asyncio.Transport, transport), True
         self._transport.set_write_buffer_limits(WRITE_BYTES)
+        self._holds_back = transport.get_extra_info("sslcontext") is not None
 
     def admit(self, account: str, message_bytes_max: int) -> None:
         """Charge the stream's memory to an authenticated caller's account, and allow larger messages."""
@@ -226,24 +235,35 @@ class Channel(asyncio.Protocol, ABC):
     def _write(self, opcode: int, payload: bytes) -> None:
         if not self._is_lost and not self._transport.is_closing():
             data = encode_message(opcode, payload)
-            if len(data) <= WRITE_BYTES:
+            if len(data) <= WRITE_BYTES and not self.is_congested:
                 self._transport.write(data)
             else:
                 view = memoryview(data)
-                for start in range(0, len(data), WRITE_BYTES):
-                    if not self._transport.is_closing():
-                        self._transport.write(view[start : start + WRITE_BYTES])
+                self._backlog.extend(view[start : start + WRITE_BYTES] for start in range(0, len(data), WRITE_BYTES))
+                self._backlog_bytes += len(data)
+                self._write_backlog()
             if self.is_congested:
-                self._output.resize(self._transport.get_write_buffer_size(), force=True)
+                self._reserve_output()
                 if self._output.size >= STALL_BYTES and self.is_open and not self.is_stalled:
                     self._stall()
 
+    def _write_backlog(self) -> None:
+        while self._backlog and not (self._is_paused and self._holds_back) and not self._transport.is_closing():
+            piece = self._backlog.popleft()
+            self._backlog_bytes -= len(piece)
+            self._transport.write(piece)
+
+    def _reserve_output(self) -> None:
+        self._output.resize(self._backlog_bytes + self._transport.get_write_buffer_size(), force=True)
+
     def pause_writing(self) -> None:
         """The client is not keeping up."""
-        self.is_congested = True
-        self._output.resize(self._transport.get_write_buffer_size(), force=True)
-        if self.is_open:
-            self._set_timer(STALL_S, self._stall)
+        self._is_paused = True
+        if not self.is_congested:
+            self.is_congested = True
+            self._reserve_output()
+            if self.is_open:
+                self._set_timer(STALL_S, self._stall)
 
     def _stall(self) -> None:
         """Stop the deliveries, and close the stream unless the client catches up within the body timeout."""
@@ -253,6 +273,17 @@ class Channel(asyncio.Protocol, ABC):
 
     def resume_writing(self) -> None:
         """The client is reading again."""
+        self._is_paused = False
+        if self._backlog:
+            self._loop.call_soon(self._catch_up)  # the transport may be in the middle of a write
+        else:
+            self._catch_up()
+
+    def _catch_up(self) -> None:
+        """Continue with the backlog, and end the congestion if the transport takes all of it."""
+        self._write_backlog()
+        if self._is_paused or self._backlog:
+            return
         self.is_congested = False
         self._output.resize(0)
         if self.is_open:
@@ -272,6 +303,7 @@ class Channel(asyncio.Protocol, ABC):
         """Send the reason and the close frame. Further input is discarded for a while, so that they arrive."""
         if not self.is_open:
             return
+        self._holds_back = False  # closing the transport sends only what it has been given
         if problem is not None:
             self.write("closing", 0, problem.document)
         self.write_now()
@@ -285,6 +317,8 @@ class Channel(asyncio.Protocol, ABC):
         """End the stream. Messages that only wait for a time slice are still handled: they may have the last acks."""
         self._is_lost = True
         self._cancel_timer()
+        self._backlog.clear()
+        self._backlog_bytes = 0
         self._output.resize(0)
         if self._deferred is None:
             self._end(CloseCode.CONNECTION_LOST)

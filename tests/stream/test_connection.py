@@ -7,6 +7,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Any
 
 import msgspec
 import pytest
@@ -22,6 +23,7 @@ from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.stream import channel
 from trimaran.api.stream.frames import FRAMES_MAX, MESSAGE_BYTES_MAX, REQUESTS_MAX
+from trimaran.api.stream.websocket import CloseCode
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
@@ -34,9 +36,10 @@ def packed(*frames: list) -> bytes:
 
 
 @asynccontextmanager
-async def raw(node: Gateway) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Open a MessagePack stream that reads only when the test does."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", node.port, limit=4096)
+async def raw(node: Gateway | int, **options: Any) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Open a MessagePack stream to a node or port. It reads only when the test does."""
+    port = node if isinstance(node, int) else node.port
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, limit=4096, **options)
     writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)  # or it grows to megabytes
     writer.write(HANDSHAKE)
     assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
@@ -87,6 +90,32 @@ def test_stream_works_over_https_on_the_nodes_event_loop(place: Place) -> None:
             closing = asyncio.create_task(server.close())
             assert (await peer.closed())[0] == 1001
             await closing
+
+    uvloop.run(run())
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_unsent_output_over_https_stays_counted_after_a_partial_read(
+    place: Place, monkeypatch: pytest.MonkeyPatch, closes: bool
+) -> None:
+    monkeypatch.setattr(channel, "CLOSE_DELAY_S", TIMEOUT_S)
+
+    async def run() -> None:
+        server = HttpServer(FakeClient(), HttpSettings(), place.certificate)
+        port = await server.start("127.0.0.1", 0)
+        async with asyncio.timeout(TIMEOUT_S), raw(port, ssl=place.tls_context(), server_hostname="localhost") as ends:
+            reader, [stream] = ends[0], server._streams.open
+            stream.write("ok", 1, bytes(6 * MIB))
+            await reader.readexactly(MIB)
+            assert (stream.is_congested, stream._output.size > 4 * MIB) == (True, True)
+            stream.write("ok", 2, "last")
+            if closes:
+                stream.close(CloseCode.NORMAL)
+            await reader.readexactly(5 * MIB)
+            await reader.readuntil(b"last")
+            await until(lambda: not stream.is_congested and stream._output.size == 0)
+            assert not closes or await close_code(reader) == 1000
+        await server.close()
 
     uvloop.run(run())
 
