@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trimaran.api.access.rights import Right
 from trimaran.api.admin import backup, health, metrics, upgrade
+from trimaran.api.admin.shards import routes as shards
 from trimaran.api.aws import endpoint
 from trimaran.api.native import (
     access_keys,
@@ -50,6 +51,7 @@ ROUTES: tuple[Route, ...] = (
     *browse.ROUTES,
     *cluster.ROUTES,
     *members.ROUTES,
+    *shards.ROUTES,
     *upgrade.ROUTES,
     *backup.ROUTES,
     *access_keys.ROUTES,

@@ -37,6 +37,7 @@ from trimaran.cluster.network.wire import (
     ControlResponse,
     DigestRequest,
     DigestResponse,
+    HandoverRequest,
     Hello,
     KeyUsageRequest,
     KeyUsageResponse,
@@ -56,6 +57,7 @@ from trimaran.cluster.network.wire import (
     SelfChecks,
     control_request_decoder,
 )
+from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.backup_source import refusal_of
 from trimaran.cluster.replica.lifecycle import Lifecycle
@@ -108,18 +110,20 @@ class Gateways:
         tick_by: Callable[[float], None],
         audit: AuditLog,
         key_usage: KeyUsage,
+        capacity: Callable[[], tuple[int, list[int]]] = lambda: (0, []),
     ) -> None:
         """Start with no gateways connected.
 
         `measure()` returns the metrics of this process. `cause()` returns the reason why a peer is being rejected, or
         None. `add_member_error` explains why this node cannot add members, or is None if it can. `tick_soon()`
         schedules a tick now, and `tick_by(time)` schedules one no later than `time`. `audit` receives the gateways'
-        audit records, and `key_usage` their uses of access keys.
+        audit records, and `key_usage` their uses of access keys. `capacity()` returns the free space and the ports for
+        further replicas on this node.
         """
         self._node, self._lifecycle, self._peers = node, lifecycle, peers
         self._measure, self._cause, self._add_member_error = measure, cause, add_member_error
         self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
-        self._key_usage = key_usage
+        self._key_usage, self._capacity = key_usage, capacity
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """The name of each gateway, and the metrics that it last reported."""
@@ -150,6 +154,11 @@ class Gateways:
             if gateway.peer is not None and gateway.peer.level_max < level:
                 gateway.close()
 
+    def close_all(self) -> None:
+        """Close the connections of all gateways, because this replica now belongs to another shard."""
+        for gateway in list(self._connected):
+            gateway.close()
+
     async def wait_for_local_gateways(self) -> None:
         """Wait until this node's own gateways have finished their requests in flight and disconnected."""
         self._local_gone = asyncio.get_running_loop().create_future()
@@ -161,7 +170,7 @@ class Gateways:
         return [each.peer for each in self._connected if each.peer is not None and not each.peer.is_backup]
 
     def _check_local_gateways(self) -> None:
-        own = (peer.name == self._node for peer in self._gateway_hellos())
+        own = (peer.name == node_of(self._node) for peer in self._gateway_hellos())
         if self._local_gone is not None and not self._local_gone.done() and not any(own):
             self._local_gone.set_result(None)
 
@@ -211,6 +220,9 @@ class Gateways:
                 _respond(gateway, self._resources(request.number))
             case PublishChecks():
                 self._checks = request.checks
+            case HandoverRequest():
+                if not isinstance(replica := self._lifecycle.replica, RepairStub):
+                    replica.engine.transfer(request.to, cause="balance")
             case ScrubRequest():
                 _respond(gateway, self._begin_scrub(request.number))
             case ResyncRequest():
@@ -225,8 +237,9 @@ class Gateways:
     def _resources(self, number: int) -> ResourcesResponse:
         shard = self._measure()
         processes = [shard.process, *(metrics.process for _, metrics in self._metrics.values())]
+        memory_bytes = sum(each.resident_bytes for each in processes)
         return ResourcesResponse(
-            number, shard.store_bytes, shard.room_bytes, sum(each.resident_bytes for each in processes)
+            number, shard.store_bytes, shard.room_bytes, memory_bytes, shard.process.cpu_s, *self._capacity()
         )
 
     def _begin_scrub(self, number: int) -> ScrubResponse:
@@ -310,7 +323,7 @@ def _urgent_fields(report: Report) -> tuple[object, ...]:
     return (
         *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
         *(report.members_version, report.is_removed, report.access_index, report.cluster, report.shortage),
-        report.level,
+        *(report.level, report.map_version, report.sealed),
     )
 
 

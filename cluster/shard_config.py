@@ -14,6 +14,9 @@ class ShardConfig(msgspec.Struct, frozen=True):
     `peers` are the configured replicas, including this one. They are the members until the log contains a membership
     change. `founders` are the peers that were configured when the data directory was created, and `cluster` is the id
     that was derived from them.
+
+    `replica` is the name of a data shard's replica, which takes its port, its peers and the cluster id from the node's
+    layout (`cluster.replica.layout`). `shard_ports` are the ports that the node offers for such replicas.
     """
 
     parent: int
@@ -36,3 +39,5 @@ class ShardConfig(msgspec.Struct, frozen=True):
     log_level: str
     tls: TlsFiles | None = None
     auto_finish_upgrade: bool = False
+    replica: str = ""
+    shard_ports: list[int] = []

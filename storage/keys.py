@@ -23,7 +23,12 @@ MIGRATION_KEY = b"W"
 UPGRADE_TIME_KEY = b"Vt"
 LAST_BACKUP_KEY = b"Vb"
 RESTORE_KEY = b"Vr"
+PLACEMENT_KEY = b"Vp"
+SHARD_MAP_KEY = b"Vm"
+QUOTAS_VERSION_KEY = b"Vq"
 SIGNING_KEY = b"S"
+LINKS = b"J"
+SUBSCRIPTIONS = b"b"
 QUEUE_NAMES = b"q"
 RESERVED_NAMES = b"Q"
 CHUNKS = b"c"
@@ -363,12 +368,12 @@ def topic_key(topic: str) -> bytes:
 
 def subscription_prefix(number: int) -> bytes:
     """Prefix of the keys of a topic's subscriptions."""
-    return b"b" + _U32.pack(number)
+    return SUBSCRIPTIONS + _U32.pack(number)
 
 
 def subscription_key(number: int, name: str) -> bytes:
     """Key of a subscription."""
-    return b"b" + _U32.pack(number) + name.encode()
+    return SUBSCRIPTIONS + _U32.pack(number) + name.encode()
 
 
 def routes_prefix(number: int) -> bytes:
@@ -454,6 +459,22 @@ def usage_key(holder: str) -> bytes:
 def message_overhead_key(holder: str) -> bytes:
     """Key of the bytes that a quota counts for each message. It is absent for quotas that were set at level 7."""
     return b"U\xff" + holder.encode()  # no UTF-8 text contains 0xff, so this is never a `usage_key`
+
+
+def usage_elsewhere_key(holder: str) -> bytes:
+    """Key of a quota's usage in the other shards."""
+    return b"U\xfe" + holder.encode()  # like 0xff, this byte never occurs in UTF-8
+
+
+def link_key(name: str, other: str) -> bytes:
+    """Key of a link from `name` to `other`. If `other` is empty, this is the prefix of all links of `name`."""
+    return LINKS + name.encode() + b"\xff" + other.encode()
+
+
+def read_link(key: bytes) -> tuple[str, str]:
+    """Parse a link key into its two names."""
+    name, _, other = key[1:].partition(b"\xff")
+    return name.decode(), other.decode()
 
 
 def access_key(key_id: str) -> bytes:

@@ -20,6 +20,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         the time of the upgrade, and the key that signs SNS notifications (`storage.operations.aws`)
         conditional changes of a topic's labels
         the queue setting `paused`; records of backups, and the pause after a restore (`storage.rules.backup`)
+        links between names, and shards (`storage.rules.shards`)
 """
 
 from __future__ import annotations

@@ -54,11 +54,27 @@ from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
-from trimaran.storage.operations.refusals import CLUSTER_PAUSED, MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Refused
+from trimaran.storage.operations.refusals import (
+    CLUSTER_PAUSED,
+    MALFORMED,
+    MOVED,
+    STALE_OPERATION,
+    TARGETS_CHANGED,
+    Refused,
+)
 from trimaran.storage.operations.registrations import RegistrationOperation
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
+from trimaran.storage.operations.shards.names import names_of
+from trimaran.storage.operations.shards.operations import (
+    BeginSplit,
+    CleanUpSplit,
+    CopyQuotas,
+    EndSplit,
+    Fence,
+    PutShardMap,
+)
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
@@ -80,6 +96,7 @@ from trimaran.storage.rules.publish import publish
 from trimaran.storage.rules.receive import receive
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import settle
+from trimaran.storage.rules.shards import links, splits
 from trimaran.storage.rules.timers import run_timers
 from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
@@ -110,6 +127,8 @@ class Result(NamedTuple):
     """Whether the entry has changed the level or the migration record."""
     deleted: list[str]
     """Queues that the entry has deleted. It may have created them again."""
+    is_placement_changed: bool = False
+    """Whether the entry has changed the shard's placement or the shard map."""
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
@@ -123,7 +142,9 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     if work.keys:
         idempotency.finish(work)
     work.finish()
-    return Result(applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted)
+    return Result(
+        applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted, work.is_placement_changed
+    )
 
 
 def _apply_sessionless(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
@@ -149,7 +170,12 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     encoded = session.remembered(item.seq)
     if encoded:
         return decode_outcome(encoded), encoded
-    outcome = _dispatch(work, operation, EntryBlock(item.block, item.offset))
+    # Ownership is checked after the stored outcomes, and its refusal is stored too. So `MOVED` proves that no copy of
+    # the operation has taken effect in this shard, or ever will, and the gateway may submit it to another one.
+    if work.ownership is None or work.ownership.owns_all(names_of(operation)):
+        outcome = _dispatch(work, operation, EntryBlock(item.block, item.offset))
+    else:
+        outcome = Refused(MOVED)
     encoded = encode_outcome(outcome)
     if _has_effect(outcome) or (work.level >= 8 and _is_final_refusal(outcome)):
         session.remember(item.seq, encoded)
@@ -186,7 +212,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
         case RunTimers():
             return run_timers(work, operation.steps_max)
         case Transaction():
-            return transact(work, operation, bodies, _dispatch)
+            return _link(work, operation, transact(work, operation, bodies, _dispatch))
         case Publish():
             return publish(work, operation, bodies)
         case FireSchedule():
@@ -203,10 +229,19 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return adopt_migration(work, operation)
         case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
             return backup.apply(work, operation)
+        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
+            return splits.apply(work, operation)
         case Forget():
             return Refused(MALFORMED)  # `Forget` needs a session
         case _:
-            return _dispatch_management(work, operation)
+            return _link(work, operation, _dispatch_management(work, operation))
+
+
+def _link(work: UnitOfWork, operation: AnyOperation, outcome: Outcome) -> Outcome:
+    """Link the names of an operation that has succeeded, and return its outcome."""
+    if type(outcome) is not Refused:
+        links.link(work, names_of(operation))
+    return outcome
 
 
 def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:

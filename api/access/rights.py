@@ -70,6 +70,18 @@ from trimaran.storage.operations.search import (
 )
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
+from trimaran.storage.operations.shards.operations import (
+    BeginSplit,
+    CleanUpSplit,
+    CopyQuotas,
+    EndSplit,
+    Fence,
+    GetPlacement,
+    GetShardMap,
+    ListNames,
+    ListPart,
+    PutShardMap,
+)
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.topics import (
     DeleteSubscription,
@@ -226,6 +238,10 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
         case GetBackupStatus():
             yield Need(Right.LOOK)
         case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
+            yield Need(Right.ADMINISTER)
+        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
+            yield Need(Right.ADMINISTER)
+        case GetShardMap() | GetPlacement() | ListNames() | ListPart():
             yield Need(Right.ADMINISTER)
         case CreateSigningKey() | GetAwsState():  # submitted only by gateways themselves
             yield Need(Right.ADMINISTER)

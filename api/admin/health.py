@@ -56,8 +56,9 @@ async def get_readiness(request: web.Request) -> web.Response:
     codes.
     """
     status = request.config_dict[CLIENT].status()
-    troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in status.shards if shard.trouble is not None]
-    shortages = [f"shard {shard.shard}: {shard.shortage}" for shard in status.shards if shard.shortage is not None]
+    shards = status.shards[:1]  # a data shard's outage must not take every node out of the load balancer
+    troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in shards if shard.trouble is not None]
+    shortages = [f"shard {shard.shard}: {shard.shortage}" for shard in shards if shard.shortage is not None]
     troubles = troubles or await _seal_key_troubles(request)
     if choice(request, "for", "all", "send") == "send":
         troubles += shortages

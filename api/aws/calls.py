@@ -193,10 +193,19 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sqs("UnsupportedOperation", upgrade_detail(refusal)),
     **dict.fromkeys(_ACCESS_KEY_REFUSALS, lambda _: common("AccessDeniedException", "Access denied.")),
     **dict.fromkeys(_NON_SQS_REFUSALS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
+    refusals.DIFFERENT_SHARDS: lambda refusal: invalid(different_shards(refusal)),
     refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
     STORE_FULL: lambda _: sqs("OverLimit", "The cluster is out of disk space. Receive and delete messages first."),
 }
 """The SQS error for each refusal code."""
+
+
+def different_shards(refusal: Refused) -> str:
+    """Return the message for an action whose names are in different shards."""
+    return (
+        f"The names cannot be used together: {refusal.detail}. Use names of one shard, "
+        "or have an admin place an unused name with `trimaran shards assign`."
+    )
 
 
 def refused(refusal: Refused) -> AwsError:

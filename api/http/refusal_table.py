@@ -233,6 +233,14 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "The cluster is paused after a restore",
         "An admin can resume it with: trimaran cluster resume.",
     ),
+    refusals.DIFFERENT_SHARDS: (
+        409,
+        "The names are in different shards",
+        "Nothing was changed. Use names of one shard together: `trimaran shards` shows their patterns. An admin can "
+        "place an unused name with `trimaran shards assign`.",
+    ),
+    refusals.MOVED: (503, "The queue is moving to another shard", "Retry the request."),
+    refusals.SHARD_MAP_CHANGED: (409, "The shards were changed at the same time", "Retry the request."),
     REPLICA_DAMAGED: (503, "This node's replica is damaged", "Use another node. This one repairs itself if it can."),
     STORE_FULL: (
         507,

@@ -29,9 +29,9 @@ from trimaran.api.http.meter import ABANDONED, PROBLEM
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM, TRACESTATE, TRACESTATE_FORM
 from trimaran.api.stream.callers import TRACER
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.runtime.process import RateLimitedWarning
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.command import Returns
@@ -92,7 +92,7 @@ class _LastOperation:
 _last_operation: ContextVar[_LastOperation] = ContextVar("last_operation")
 
 
-class TracingClient(ClusterClient):
+class TracingClient(ShardRouter):
     """A cluster client that records each request's operation for its spans, whichever API it came through."""
 
     async def submit(

@@ -21,7 +21,9 @@ from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.audit import Detail
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.raft.names import node_of, shard_of
 
 MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)
@@ -38,6 +40,7 @@ MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
     ),
     "no_heir": (409, "No voter can take over as leader", "Retry when another voter has caught up."),
     "no_raft_port": (409, "This node has no Raft port", "Restart it with --raft, and retry."),
+    "node_has_replicas": (409, "The node still has replicas", "Move them away first: trimaran cluster drain NODE."),
     "change_under_way": (409, "Another membership change is in progress", "Retry in a moment."),
 }
 
@@ -97,7 +100,15 @@ async def move_member(request: web.Request) -> web.Response:
 
 async def remove_member(request: web.Request) -> web.Response:
     """Remove a member permanently. Its name cannot be used again."""
-    return await _change(request, "remove", _name(request))
+    name, client = _name(request), request.config_dict[CLIENT]
+    if isinstance(client, ShardRouter) and client.shard_map.version:
+        shard_map = await client.read_map(timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
+        shards = sorted({shard_of(each) for each in shard_map.replicas if node_of(each) == name})
+        if shards:
+            status, title, remedy = MEMBERSHIP_REFUSALS["node_has_replicas"]
+            detail = f"{name} has replicas of these shards: {', '.join(map(str, shards))}."
+            raise Problem(status, "node-has-replicas", title, detail, remedy=remedy)
+    return await _change(request, "remove", name)
 
 
 _MEMBER = "/v1/cluster/members/{member}"

@@ -19,15 +19,15 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, Protocol, TypeVar
 
 import structlog
 
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.deadlines import Deadlines
-from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
@@ -76,6 +76,13 @@ _R = TypeVar("_R")
 _log = structlog.get_logger()
 
 
+class Submit(Protocol):
+    """The type of `ClusterClient.submit`, for operations without a block."""
+
+    def __call__(self, operation: Operation, *, timeout_ms: int) -> Awaitable[Reply[Any]]:
+        """Submit an operation."""
+
+
 @dataclass(slots=True, eq=False)
 class _Call:
     """An operation in flight, for one request or several merged ones. `sent_to` is the leader it was last sent to."""
@@ -116,6 +123,8 @@ class ClusterClient(ControlClient):
         self._merging = Merging(self._schedule_flush)
         self._deadlines = Deadlines(self._time_out)
         self._release_tasks: set[asyncio.Task[None]] = set()
+        self._submit_release: Submit | None = None
+        """Submits the release of messages instead of `submit`, in case their queue has moved to another shard."""
 
     async def start(self) -> None:
         """Start connecting to the replicas."""
@@ -253,7 +262,7 @@ class ClusterClient(ControlClient):
             self._answered_below += 1
 
     def _on_isolated(self) -> None:
-        self._fail_all(NO_MAJORITY)
+        self._fail_all(self._no_majority)
 
     def _fail_all(self, detail: str) -> None:
         for call in list(self._calls.values()):
@@ -359,7 +368,7 @@ class ClusterClient(ControlClient):
 
         async def send() -> None:
             try:
-                await self.submit(nack, timeout_ms=NACK_TIMEOUT_MS)
+                await (self._submit_release or self.submit)(nack, timeout_ms=NACK_TIMEOUT_MS)
             except ClusterError as error:
                 _log.warning(
                     "cannot release the messages of a disconnected consumer", queue=nack.queue, cause=error.detail

@@ -6,6 +6,7 @@ Unlike operations, their responses are not remembered. A caller that gets no res
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Literal, cast
@@ -23,7 +24,7 @@ from trimaran.cluster.client.problems import (
     find_problems,
     find_upgrade_notes,
 )
-from trimaran.cluster.client.status import Status, read_status
+from trimaran.cluster.client.status import NodeStatus, Status, member_status, read_status
 from trimaran.cluster.metrics import GatewayMetrics
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import (
@@ -35,6 +36,7 @@ from trimaran.cluster.network.wire import (
     ControlResponse,
     DigestRequest,
     DigestResponse,
+    HandoverRequest,
     KeyUsageRequest,
     KeyUsageResponse,
     LocalReadRequest,
@@ -45,6 +47,7 @@ from trimaran.cluster.network.wire import (
     MetricsResponse,
     Notice,
     PublishChecks,
+    Report,
     ResourcesRequest,
     ResourcesResponse,
     ResyncRequest,
@@ -53,6 +56,7 @@ from trimaran.cluster.network.wire import (
     SelfChecks,
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.raft.names import node_of
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import OutcomeT, is_query
@@ -79,6 +83,8 @@ class _PendingChange:
 class ControlClient:
     """The base class of `ClusterClient`, which sends its control requests and reports the cluster's status."""
 
+    _links_type = Links
+
     def __init__(self, node: str, own: str, tls: Tls | None, certificates: Sequence[WatchedCertificates]) -> None:
         """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH"."""
         self._node = node
@@ -87,7 +93,8 @@ class ControlClient:
         self._request_number = 0
         self._responses: dict[int, asyncio.Future[ControlResponse]] = {}
         self._changes: dict[int, _PendingChange] = {}
-        self._links = Links(
+        self._no_majority = NO_MAJORITY
+        self._links = self._links_type(
             node,
             own,
             tls,
@@ -96,7 +103,11 @@ class ControlClient:
             on_leader=self._on_leader,
             on_own_lost=self._on_own_lost,
             on_isolated=self._on_isolated,
+            on_report=self._on_report,
         )
+
+    def _on_report(self, name: str, report: Report) -> None:
+        """React to a replica's report. Only the router does."""
 
     def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         raise NotImplementedError
@@ -121,20 +132,46 @@ class ControlClient:
 
     def _raise_if_unavailable(self) -> None:
         """Raise `ClusterError` if this node was removed or cannot reach a majority."""
-        own = self._links.own.report
-        if own is not None and own.is_removed:
-            raise ClusterError("not_done", f"{self._node} was removed from the cluster")
+        self._raise_if_removed()
         if self._links.is_isolated:
             raise ClusterError("not_done", NO_MAJORITY)
 
+    def _raise_if_removed(self) -> None:
+        own = self._links.own.report
+        if own is not None and own.is_removed:
+            raise ClusterError("not_done", f"{self._node} was removed from the cluster")
+
+    def reports(self) -> dict[str, Report]:
+        """Return the latest report of each connected replica of this shard, and of each that is copying it."""
+        return self._links.reports()
+
+    def leader_report(self) -> Report | None:
+        """Return the latest report of this shard's leader, or None if no leader is known."""
+        link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
+        return None if link is None else link.report
+
+    @property
+    def is_on_leader(self) -> bool:
+        """Whether this gateway's node leads this shard."""
+        return self._links.leader is not None and node_of(self._links.leader.name) == self._node
+
+    def replica_statuses(self) -> dict[str, NodeStatus]:
+        """Return the status of each replica of this shard, and of each that is copying it, by replica name."""
+        report, now_s = self.leader_report(), time.monotonic()
+        members = self._links.members if report is None else report.members
+        return {member.name: member_status(member, self._links, now_s) for member in members}
+
+    def _read_status(self) -> Status:
+        return read_status(self._node, self._links)
+
     def status(self) -> Status:
         """Return the cluster's status from the latest reports. Does no I/O."""
-        status = read_status(self._node, self._links)
+        status = self._read_status()
         return msgspec.structs.replace(status, warnings=[found.what for found in self._find_problems(status)])
 
     def problems(self) -> list[Finding]:
         """Return the problems of the cluster, and of the nodes' certificates and seal keys. Does no I/O."""
-        status = read_status(self._node, self._links)
+        status = self._read_status()
         # Upgrade notes are left out of `Status.warnings`, because scripts wait for those to clear between restarts.
         return self._findings.stamp([*self._find_problems(status), *find_upgrade_notes(status)])
 
@@ -220,6 +257,11 @@ class ControlClient:
             change.sent_to = leader
             leader.connection.send(CONTROL_REQUEST, change.request)
 
+    def request_handover(self, to: str) -> None:
+        """Ask the leader of a data shard to hand over to the replica `to`."""
+        if self._links.leader is not None:
+            self._links.leader.connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(HandoverRequest(0, to)))
+
     def access_index(self) -> int | None:
         """Return the index of the last entry that created or revoked an access key, or None if no leader is known."""
         link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
@@ -275,7 +317,7 @@ class ControlClient:
         links = {member.name: self._links.of(member.name) for member in self._links.members}
         return {
             name: link.connection if link and link.report and link.report.level_max > LEVEL_MIN else None
-            for name, link in (links | {self._node: self._links.own}).items()
+            for name, link in (links if self._links.shard else links | {self._node: self._links.own}).items()
         }
 
     async def _request_all(
@@ -298,7 +340,7 @@ class ControlClient:
         assert isinstance(response, DigestResponse)
         if response.trouble is not None:
             raise ClusterError("not_done", response.trouble)
-        return ShardDigest(0, response.applied_index, response.digest.hex(), response.records)
+        return ShardDigest(self._links.shard, response.applied_index, response.digest.hex(), response.records)
 
     async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:
         """Report this gateway's metrics, and return those of the node's replica and of all its gateways.
@@ -338,9 +380,13 @@ class ControlClient:
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from the local replica's applied state, however stale. Raises `ClusterError`."""
         assert is_query(query), "only queries can be answered locally"
-        response = await self._request(lambda number: LocalReadRequest(number, query), timeout_ms)
+        response = await self._request(lambda number: LocalReadRequest(number, query), timeout_ms, self._reader())
         assert isinstance(response, LocalReadResponse)
         return cast("LocalReadResponse[OutcomeT | Refused]", response)
+
+    def _reader(self) -> Connection | None:
+        """Return the connection for local reads."""
+        return self._links.own.connection
 
     async def _request(
         self, request: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None

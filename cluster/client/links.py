@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -35,6 +35,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
     report_decoder,
 )
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.levels import LEVEL_MAX
 
@@ -81,19 +82,24 @@ class Links:
         on_leader: Callable[[Leader], None],
         on_own_lost: Callable[[], None],
         on_isolated: Callable[[], None],
+        on_report: Callable[[str, Report], None] = lambda name, report: None,
     ) -> None:
         """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH".
 
         `on_outcomes` and `on_response` are called with frames from replicas. `on_leader` is called after every report
         while a leader is known, even if it has not changed. `on_own_lost` is called when the connection to this node's
-        replica is lost, and `on_isolated` repeatedly while `is_isolated` is true.
+        replica is lost, and `on_isolated` repeatedly while `is_isolated` is true. `on_report` is called last for every
+        report.
         """
         self._node, self._tls = node, tls
         self._on_outcomes, self._on_response = on_outcomes, on_response
         self._on_leader, self._on_own_lost, self._on_isolated = on_leader, on_own_lost, on_isolated
+        self._after_report = on_report
+        self.shard = 0
         self.cluster = ""
         """The cluster id, as reported by this node's replica."""
         self.members: list[MemberReport] = []
+        """The shard's members, without the copies that follow it during a split."""
         self.leader: Leader | None = None
         self.has_old_idempotency_keys = False
         """Whether idempotency records from before a store migration may still exist."""
@@ -109,7 +115,7 @@ class Links:
 
     def start(self) -> None:
         """Start connecting to the replicas."""
-        self._tasks = {self._node: forever(self._keep_connected(self._node)), "": forever(self._watch())}
+        self._tasks = {name: forever(self._keep_connected(name)) for name in self._links} | {"": forever(self._watch())}
 
     async def close(self) -> None:
         """Close every connection."""
@@ -121,6 +127,10 @@ class Links:
     def of(self, name: str) -> Link | None:
         """Return the link to a replica, or None if the replica is unknown."""
         return self._links.get(name)
+
+    def reports(self) -> dict[str, Report]:
+        """Return the latest report of each connected replica."""
+        return {name: link.report for name, link in self._links.items() if link.report is not None}
 
     @property
     def is_isolated(self) -> bool:
@@ -159,7 +169,8 @@ class Links:
         chosen = max(leaders, key=lambda leader: leader.term, default=None)
         if chosen != self.leader:
             self.leader = chosen
-            _log.info("leader", leader=chosen.name if chosen else None, term=chosen.term if chosen else None)
+            name, term = (chosen.name, chosen.term) if chosen else (None, None)
+            _log.info("leader", leader=name, term=term, shard=self.shard)
         if chosen is not None:
             self._on_leader(chosen)
 
@@ -172,9 +183,24 @@ class Links:
         report = next((report for report in reports if report is not None and report.members), None)
         if report is None:
             return
-        self.members = report.members
-        addresses = {member.name: member.address for member in report.members if member.name != self._node}
-        for name in self._addresses.keys() - addresses.keys() - {self._node}:
+        self.members = [member for member in report.members if not shard_of(member.name)]
+        addresses = {member.name: member.address for member in report.members}
+        self._connect_to(addresses | {self._node: self._addresses[self._node]})
+
+    def _on_report(self, name: str, report: Report) -> None:
+        if name == self._node:
+            self.cluster = report.cluster
+            self.note_quorum(report.has_quorum)
+        self.has_old_idempotency_keys = any(each.has_old_idempotency_keys for each in self.reports().values())
+        self._choose_leader()
+        self._follow_members()
+
+    def _on_lost(self, name: str, link: Link) -> None:
+        if name == self._node:
+            self._on_own_lost()
+
+    def _connect_to(self, addresses: Mapping[str, str]) -> None:
+        for name in self._addresses.keys() - addresses.keys():
             self._tasks.pop(name).cancel()
             del self._addresses[name], self._links[name]
         for name, address in addresses.items():
@@ -213,13 +239,8 @@ class Links:
                 self._on_response(control_response_decoder.decode(payload))
             elif kind == REPORT:
                 link.report, link.heard_s = report_decoder.decode(payload), time.monotonic()
-                if name == self._node:
-                    self.cluster = link.report.cluster
-                    self.note_quorum(link.report.has_quorum)
-                reports = [each.report for each in self._links.values() if each.report is not None]
-                self.has_old_idempotency_keys = any(report.has_old_idempotency_keys for report in reports)
-                self._choose_leader()
-                self._follow_members()
+                self._on_report(name, link.report)
+                self._after_report(name, link.report)
 
         def on_lost(connection: Connection) -> None:
             lost.set()
@@ -229,7 +250,9 @@ class Links:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
             return str(error)
-        hello = Hello(VERSION, self.cluster, 0, "gateway", self._node, level_max=LEVEL_MAX, is_backup=self.is_backup)
+        hello = Hello(
+            VERSION, self.cluster, self.shard, "gateway", self._node, level_max=LEVEL_MAX, is_backup=self.is_backup
+        )
         connection.send(HELLO, msgspec.json.encode(hello))
         try:
             await self._wait_until_lost(name, connection, lost)
@@ -237,8 +260,7 @@ class Links:
             connection.close()
             link.connection = link.report = None
             self._choose_leader()
-        if name == self._node:
-            self._on_own_lost()
+        self._on_lost(name, link)
         return refused or connection.cause
 
     async def _wait_until_lost(self, name: str, connection: Connection, lost: asyncio.Event) -> None:

@@ -39,7 +39,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 
 class ShardStatus(msgspec.Struct, frozen=True):
-    """A shard, as this node's replica sees it.
+    """A shard. Shard 0 is shown as this node's replica sees it, and any other as its leader reports it.
 
     `trouble` is a sentence that explains why the replica is not ready, or null if it is. `shortage` is set while its
     disk is full: it should not be sent new messages, but existing ones can still be received and acknowledged.
@@ -76,12 +76,13 @@ class Status(msgspec.Struct, frozen=True):
 def read_status(node: str, links: Links) -> Status:
     """Build the status of `node` from the replicas' latest reports. `warnings` is left empty."""
     now_s = time.monotonic()
-    nodes = [_node_status(member, links, now_s) for member in sorted(links.members, key=lambda member: member.name)]
+    nodes = [member_status(member, links, now_s) for member in sorted(links.members, key=lambda member: member.name)]
     levels = [link.report.level for each in nodes if (link := links.of(each.name)) and link.report]
     return Status(node, nodes, [_shard_status(links)], cluster=links.cluster, level=max(levels, default=LEVEL_MIN))
 
 
-def _node_status(member: MemberReport, links: Links, now_s: float) -> NodeStatus:
+def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatus:
+    """Build the status of one member from its latest report."""
     link = links.of(member.name)
     report = link.report if link is not None else None
     trouble = report.trouble or report.shortage if report is not None else link.cause or None if link else None

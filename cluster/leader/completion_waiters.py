@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import heapq
+from collections.abc import Callable
 from math import inf
 
 import msgspec
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
-from trimaran.storage.limits import WAIT_MS_MAX
+from trimaran.storage.limits import ID_END, WAIT_MS_MAX
 from trimaran.storage.operations.messages import AwaitCompletion
 
 MessageRef = tuple[str, int]
@@ -55,6 +56,10 @@ class CompletionWaiters:
         for request in found:
             self.cancel(request.session, request.seq)
         return found
+
+    def pop_unless(self, is_served: Callable[[str], bool]) -> list[GatewayRequest]:
+        """Remove and return the requests for the queues that this shard no longer serves."""
+        return self.pop_completed({queue: [range(ID_END)] for queue in self._waiting if not is_served(queue)})
 
     def pop_timed_out(self, now_s: float) -> list[GatewayRequest]:
         """Remove and return the requests that are past their deadline."""

@@ -108,6 +108,11 @@ class Dispatcher:
         """Whether any receive is waiting for the queue."""
         return queue in self._lines
 
+    @property
+    def queues(self) -> list[str]:
+        """The queues for which receives are waiting."""
+        return list(self._lines)
+
     def first_per_filter(self, queue: str) -> list[Receive]:
         """Return the first receive of each of the queue's lines."""
         first = [next(iter(line)).receive for line in self._lines.get(queue, {}).values()]

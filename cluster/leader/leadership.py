@@ -67,9 +67,11 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish
 from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.placement import find_ownership
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
+from trimaran.storage.queries.shards import is_misrouted
 
 _DATA_OPERATIONS = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
 """Operations that only move messages, and change nothing that needs a full tick."""
@@ -122,6 +124,7 @@ class Leadership:
         self._indexing = Indexing(store, self._matching)
         occurrences = Occurrences(store, self._router, self._matching)
         self._scheduled_work = ScheduledWork(store, occurrences, self._indexing, self._matching)
+        self._ownership = find_ownership(store)
         self._reads = Reads(engine, outbox, monotonic, self._answer)
         self.receives = Receives(store, clock, monotonic, self._indexing)
         self.completion_waiters = CompletionWaiters()
@@ -233,7 +236,9 @@ class Leadership:
             if is_full and (stripped := without_notes(request.operation)) is not request.operation:
                 request.operation, request.raw = stripped, encode_item(request.session, request.seq, stripped)
             receive = request.receive
-            if receive is not None and self.receives.must_wait(request, receive, now_s):
+            if receive is not None and self._has_moved(receive.queue):
+                self.receives.dispatcher.claim(receive.queue, receive.messages_max, receive.filter_id)
+            elif receive is not None and self.receives.must_wait(request, receive, now_s):
                 continue
             if self._router.submit(request):
                 continue
@@ -265,6 +270,10 @@ class Leadership:
             self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.last_index))
         return chosen
 
+    def _has_moved(self, queue: str) -> bool:
+        """Whether another shard serves a queue. Receives from it are logged: only the log can refuse them safely."""
+        return self._ownership is not None and not self._ownership.owns(queue)
+
     def _handles_messages_singly(self, name: str) -> bool:
         """Whether a queue must handle messages one by one, to deduplicate by content or to evict on overflow."""
         queue = find_queue(self._store, name)
@@ -280,10 +289,22 @@ class Leadership:
         """Respond to the requests in an applied entry, and to receives that were waiting for a queue that it
         deleted.
         """
+        if result.is_placement_changed:
+            self._ownership = find_ownership(self._store)
         self._conclude(index, term, result)
+        if result.is_placement_changed:
+            self._release_moved()
         for queue in result.deleted:
             for request in self.receives.dispatcher.take_all(queue):
                 self._outbox.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
+
+    def _release_moved(self) -> None:
+        """End the waits for queues that have been fenced, so that the gateways repeat them in the new shard."""
+        dispatcher = self.receives.dispatcher
+        for queue in filter(self._has_moved, dispatcher.queues):
+            for request in dispatcher.take_all(queue):
+                self._enqueue(request)
+        self._reads.add_all(self.completion_waiters.pop_unless(lambda queue: not self._has_moved(queue)))
 
     def _conclude(self, index: int, term: int, result: Result) -> None:
         self.receives.applied(result.more_ready)
@@ -320,6 +341,8 @@ class Leadership:
                 self._outbox.reply_encoded(request, encoded, block)
                 for retry in self.receives.dispatcher.pop_by_key(request.key):
                     self._enqueue(retry)
+            elif self._has_moved(receive.queue):
+                self._enqueue(request)
             else:
                 self.receives.park(request, receive)
         for nack in deliverer.garbled:
@@ -343,7 +366,9 @@ class Leadership:
         receive, operation = request.receive, request.operation
         if (decided := self._check_level(operation)) is not None:
             self._outbox.reply(request, decided)
-        elif isinstance(operation, PreviewPublish | PreviewRedrive):
+        elif receive is not None and self._has_moved(receive.queue):
+            self._enqueue(request)
+        elif isinstance(operation, PreviewPublish | PreviewRedrive) and not is_misrouted(self._store, operation):
             line = f"dry run {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
             self._matching.add(line, self._dry_run(request, operation), (request.session, request.seq))
         elif receive is None:

@@ -37,6 +37,7 @@ class LocalView(NamedTuple):
     has_leader: whether a leader is known, so that this membership is the cluster's, or soon will be.
     clusters: the cluster IDs of the configured nodes that have sent a hello and are not blank.
     level: the level that this replica has applied. level_max: the highest level that it supports.
+    gateways: in a data shard, the nodes of the cluster. Their gateways connect although they are not its members.
     """
 
     node: str
@@ -49,6 +50,7 @@ class LocalView(NamedTuple):
     clusters: Collection[str] = ()
     level: int = LEVEL_MIN
     level_max: int = LEVEL_MAX
+    gateways: Collection[str] | None = None
 
 
 def refuse(hello: Hello, local: LocalView) -> Refusal | None:
@@ -82,7 +84,8 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
             return None
     if not is_same:
         return _refuse_other_cluster(hello, local)
-    if local.has_leader and hello.name not in local.membership.members:
+    known = local.gateways if hello.role == "gateway" and local.gateways is not None else local.membership.members
+    if local.has_leader and hello.name not in known:
         return Refusal(f"{hello.name} is not a member of this cluster")
     return None
 

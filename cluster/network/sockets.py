@@ -22,6 +22,7 @@ import structlog
 
 from trimaran.cluster.network.tls import Tls, describe_error
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, Connection
+from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.runtime.process import RateLimitedWarning, forever
 
 UNIDENTIFIED_MAX = 64
@@ -98,8 +99,12 @@ async def _resolve(host: str, port: int) -> list[str]:
 async def _connect(connection: Connection, host: str, port: int, name: str, tls: Tls | None) -> None:
     options: dict[str, Any] = {}
     if tls is not None:
-        connection.needs_certificate, connection.expects = True, name
-        options = {"ssl": tls.client_context(), "server_hostname": name, "ssl_handshake_timeout": HELLO_TIMEOUT_S}
+        connection.needs_certificate, connection.expects = True, node_of(name)
+        options = {
+            "ssl": tls.client_context(),
+            "server_hostname": node_of(name),
+            "ssl_handshake_timeout": HELLO_TIMEOUT_S,
+        }
         options["ssl_shutdown_timeout"] = TLS_SHUTDOWN_TIMEOUT_S
     async with asyncio.timeout(HELLO_TIMEOUT_S):
         await asyncio.get_running_loop().create_connection(lambda: connection, host, port, **options)

@@ -138,6 +138,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     level: the level that it has applied. level_max: the highest level that its `release` supports.
     has_old_idempotency_keys: whether idempotency records from before a store migration may still exist.
     checks: None until the node has published any. Release 0.1.0 never does.
+    map_version: in shard 0, the version of the applied shard map.
+    sealed: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
     """
 
     node: str
@@ -160,6 +162,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     level_max: int = LEVEL_MIN
     has_old_idempotency_keys: bool = False
     checks: SelfChecks | None = None
+    map_version: int = 0
+    sealed: tuple[int, str] | None = None
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -308,12 +312,26 @@ class ResourcesRequest(msgspec.Struct, array_like=True, frozen=True, tag=132):
 
 
 class ResourcesResponse(msgspec.Struct, array_like=True, frozen=True, tag=132):
-    """The size of a node's store, the free space for it, and the resident memory of its replica and gateways."""
+    """The size of a replica's store, the free space for it, and the resident memory of the replica and its gateways.
+
+    cpu_s: the CPU time of the replica's process. spare_bytes: the free space for one more replica on this node, without
+    the reserves. shard_ports: the ports on which this node may run replicas of data shards.
+    """
 
     number: int
     store_bytes: int
     free_bytes: int
     memory_bytes: int
+    cpu_s: float = 0.0
+    spare_bytes: int = 0
+    shard_ports: list[int] = []
+
+
+class HandoverRequest(msgspec.Struct, array_like=True, frozen=True, tag=140):
+    """Asks the leader of a data shard to hand over to the replica `to`. There is no response."""
+
+    number: int
+    to: str
 
 
 class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
@@ -380,6 +398,7 @@ ControlRequest = (
     | PublishChecks
     | KeyUsageRequest
     | ResourcesRequest
+    | HandoverRequest
     | BackupRequest
 )
 ControlResponse = (

@@ -91,6 +91,11 @@ class Elections:
         if self._core.leader is None:
             self._backoff_until_s = min(self._backoff_until_s, self._monotonic() + self._timeouts.jitter_s())
 
+    def skip_startup_delay(self) -> None:
+        """Vote and campaign without first waiting for a leader, because this shard has never had one."""
+        self._no_votes_until_s = -inf
+        self._core.election_deadline_s = self._monotonic() + self._timeouts.jitter_s()
+
     def on_admitted(self, leader: str) -> None:
         """Count the admission as a vote for `leader`, and do not help to depose it for one election timeout."""
         self._core.record_vote(leader)

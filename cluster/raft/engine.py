@@ -73,12 +73,14 @@ class Engine:
         rng: random.Random,
         tuning: Tuning,
         cluster: str = "",
+        is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
         """Resume from `store` as a follower. This runs its own transaction, so none may be open.
 
         members: the configured replicas, as addresses by name or as names. They are the voters until the log or the
             state holds a membership (`cluster.raft.membership`).
         cluster: the cluster ID to use unless the store holds one.
+        is_last_entry: for a copy in a split, recognises the entry after which it stops following.
         """
         adopted = store.meta(ADOPTED_META)
         founders = configured(members, adopted.decode() if adopted is not None else cluster)
@@ -104,7 +106,7 @@ class Engine:
         journal.synced()
 
         timeouts = self._timeouts = Timeouts(tuning, rng)
-        log = self._log = Log(context, journal, self.memberships)
+        log = self._log = Log(context, journal, self.memberships, is_last_entry)
         core = self._core = RaftCore(context, log, timeouts)
         self._snapshot_sender = SnapshotSender(store, tuning, host.send)
         self._snapshot_receiver = SnapshotReceiver(store, tuning, host.send, self._connected)
@@ -138,6 +140,8 @@ class Engine:
         """Handle a message that arrived on the current connection to `node`."""
         if node in self._conflicting or (node not in self._connected and node not in self.membership.members):
             return
+        if self._log.is_sealed and self._log.commit_index == self._journal.last_index:
+            return  # the log is final, and not even a snapshot may replace it
         try:
             self._dispatch(node, message)
         except ConflictError as error:
@@ -206,6 +210,10 @@ class Engine:
     def mark_removed(self) -> None:
         """Never campaign again, because a member has reported that this replica was removed."""
         self._enrollment.mark_removed()
+
+    def skip_startup_delay(self) -> None:
+        """Elect the first leader of a new shard as soon as a majority is connected."""
+        self._elections.skip_startup_delay()
 
     # --- ticks --------------------------------------------------------------------------------------------------------
 
@@ -357,6 +365,11 @@ class Engine:
     def applied_index(self) -> int:
         """Index of the last applied entry."""
         return self._log.applied_index
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether this copy has applied the entry after which it stops following."""
+        return self._log.is_sealed and self._log.applied_index == self._journal.last_index
 
     @property
     def has_applied_own_term(self) -> bool:

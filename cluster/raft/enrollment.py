@@ -18,6 +18,11 @@ REMOVED_META = "removed"
 _DATA_META = "data"
 
 
+def stored_data_id(store: Store) -> str:
+    """Return the ID of a store, or an empty string if no engine has used it yet."""
+    return (store.meta(_DATA_META) or b"").hex()
+
+
 class Enrollment:
     """Reads and updates the identity that is kept in the store's meta values."""
 

@@ -10,9 +10,9 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-Cause = Literal["stop", "removal", "damage", "no_room"]
-"""Reasons for a handover: the leader's node is stopping, it is being removed, its store is damaged, or its disk is low
-on free space while other disks are not."""
+Cause = Literal["stop", "removal", "damage", "no_room", "balance"]
+"""Reasons for a handover: the leader's node is stopping, it is being removed, its store is damaged, its disk is low on
+free space while other disks are not, or its node leads more shards than another."""
 
 
 @dataclass(slots=True)

@@ -85,6 +85,10 @@ class Journal:
             raise BrokenInvariantError(f"entry {index} is needed but not in the journal")
         return found
 
+    def last_entry(self) -> LogEntry | None:
+        """Return the last entry, or None if a snapshot has replaced it."""
+        return self._cache.get(self.last_index) or self._store.get_entry(self.last_index)
+
     def term(self, index: int) -> int:
         """Return the term of the entry at `index`, or 0 for index 0."""
         if index == self.last_index:

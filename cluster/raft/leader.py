@@ -13,8 +13,15 @@ from trimaran.cluster.raft.handover import Cause, Handover
 from trimaran.cluster.raft.host import Context
 from trimaran.cluster.raft.journal import BrokenInvariantError, ConflictError
 from trimaran.cluster.raft.log import Log
-from trimaran.cluster.raft.membership import ChangeRefusedError, Membership, check_majority_left, encode_membership
+from trimaran.cluster.raft.membership import (
+    VOTERS_MAX,
+    ChangeRefusedError,
+    Membership,
+    check_majority_left,
+    encode_membership,
+)
 from trimaran.cluster.raft.messages import Admit, AppendResponse, SnapshotProgress, TimeoutNow
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.progress import Progress
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.replication import Replication
@@ -216,12 +223,13 @@ class LeaderRole:
         return {self._name} | {name for name in self._connected & followers.keys() if followers[name].echo_s > since_s}
 
     def promote_learner(self) -> None:
-        """Promote one trusted learner that has caught up, if there is one."""
+        """Promote one trusted learner that has caught up, unless it is only copying this shard for a split."""
         membership = self._memberships.latest
-        if not (membership.learners and self.may_change):
+        if not (membership.learners and len(membership.voters) < VOTERS_MAX and self.may_change):
             return
         for name in membership.learners:
-            if name in self._connected and self._replication.followers[name].is_caught_up:
+            is_own = shard_of(name) == shard_of(self._name)
+            if is_own and name in self._connected and self._replication.followers[name].is_caught_up:
                 self.change_membership(membership.with_voter(name))
                 return
 

@@ -7,7 +7,7 @@ committed entry is applied once, in order. `cluster.raft.journal` stores the ent
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from trimaran.cluster.raft.host import Context
 from trimaran.cluster.raft.journal import MARK_KIND, ConflictError, Journal
@@ -18,7 +18,14 @@ from trimaran.storage.operations.entry import ENTRY_KIND
 class Log:
     """The journal, the memberships in it, and the commit and applied indexes."""
 
-    def __init__(self, context: Context, journal: Journal, memberships: Memberships) -> None:
+    def __init__(
+        self,
+        context: Context,
+        journal: Journal,
+        memberships: Memberships,
+        is_last_entry: Callable[[bytes], bool] | None = None,
+    ) -> None:
+        """`is_last_entry(payload)` recognises the entry that seals this log (`cluster.replica.founding`)."""
         self._host, self._monotonic, self._tuning = context.host, context.monotonic, context.tuning
         self.journal, self.memberships = journal, memberships
         self.commit_index = journal.committed_index
@@ -27,15 +34,23 @@ class Log:
         """Index of the last applied entry."""
         self._end_samples = deque([(self._monotonic(), journal.first_index)])
         """Samples of (time, next index to append) that cover the last `Tuning.log_retention_s`."""
+        self._is_last_entry = is_last_entry
+        self.is_sealed = False
+        """Whether no further entry may be appended, unless the last one is truncated."""
+        if is_last_entry is not None and (last := journal.last_entry()) is not None:
+            self.is_sealed = is_last_entry(last.payload)
 
     def append(self, index: int, term: int, payload: bytes) -> bool:
         """Append an entry. Return whether that changed the membership in effect."""
         self.journal.append(index, term, payload)
+        if self._is_last_entry is not None:
+            self.is_sealed = self._is_last_entry(payload)
         return self.memberships.appended(index, payload)
 
     def truncate(self, index: int) -> bool:
         """Delete the entries from `index` on. Return whether that changed the membership in effect."""
         self.journal.truncate(index)
+        self.is_sealed = False
         return self.memberships.truncated(index)
 
     def lacks(self, index: int, term: int) -> bool:

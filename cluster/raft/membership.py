@@ -24,16 +24,20 @@ from collections.abc import Iterable, Mapping, Set
 import msgspec
 
 from trimaran.cluster.raft.journal import Journal
+from trimaran.cluster.raft.names import shard_of
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.keys import MEMBERSHIP_KEY
 
 MEMBERSHIP_KIND = 2
 """Kind of an entry that holds a membership."""
 
-MEMBERS_MAX = 8
-"""Maximum number of members. Each member adds a copy to every write. Seven tolerate the loss of three, and the eighth
-allows one of them to be replaced.
+VOTERS_MAX = 8
+"""Number of voters at which learners are no longer promoted. Seven tolerate the loss of three, and the eighth allows
+one of them to be replaced.
 """
+
+MEMBERS_MAX = 32
+"""Maximum number of nodes. Every node has a replica of shard 0, and every gateway connects to every replica."""
 
 
 class ChangeRefusedError(Exception):
@@ -78,7 +82,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
                 "name_removed", f"{name} was removed from this cluster, and its name cannot be reused: choose another"
             )
         self._check_address(address)
-        if len(members) >= MEMBERS_MAX:
+        if len(members) >= MEMBERS_MAX and not shard_of(name):
             raise ChangeRefusedError(
                 "too_many_members", f"a cluster has at most {MEMBERS_MAX} members, and this one has {len(members)}"
             )
@@ -93,7 +97,8 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
         """Return the membership with a member removed. Idempotent. Raises `ChangeRefusedError`."""
         if name in self.removed:
             return self
-        self._check_member(name)
+        if not shard_of(name):  # a cancelled replica is removed in advance, in case a request to add it is delayed
+            self._check_member(name)
         if list(self.voters) == [name]:
             raise ChangeRefusedError("last_voter", f"{name} is the only voter and cannot be removed: add another first")
         voters = {other: address for other, address in self.voters.items() if other != name}

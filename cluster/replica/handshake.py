@@ -7,7 +7,7 @@ module keeps the state that the rules need.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 import structlog
@@ -17,6 +17,7 @@ from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.sockets import REDIAL_S
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Connection, Hello
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.identity import new_cluster_id
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import EngineStub, RepairStub
@@ -39,8 +40,10 @@ class Handshake:
         *,
         replica: Callable[[], Replica | RepairStub],
         peers: Callable[[], Peers],
+        gateways: Callable[[], Collection[str] | None] = lambda: None,
     ) -> None:
-        self._node, self._shard, self._configured = node, shard, configured
+        """`gateways()` returns `LocalView.gateways`."""
+        self._node, self._shard, self._configured, self._gateways = node, shard, configured, gateways
         self._replica, self._peers = replica, peers
         self._hellos: dict[str, Hello] = {}
         """The latest hello of each replica, as received on its incoming connection."""
@@ -48,6 +51,11 @@ class Handshake:
         """Replicas whose log or term conflicts with ours: the id of their data, and the reason for rejecting them."""
         self._rejections: dict[str, tuple[float, str]] = {}
         """Time and reason of the latest rejection, for each configured replica that is currently rejected."""
+
+    def change_shard(self, shard: int, configured: Mapping[str, str]) -> None:
+        """Speak for another shard from now on, because this copy has been split off."""
+        self._shard, self._configured = shard, configured
+        self._hellos, self._conflicts, self._rejections = {}, {}, {}
 
     def _engine(self) -> Engine | EngineStub:
         return self._replica().engine
@@ -78,7 +86,7 @@ class Handshake:
 
         `is_local` is true for connections over the Unix socket of this node's gateways.
         """
-        if connection.certified not in (None, hello.name):
+        if connection.certified not in (None, node_of(hello.name)):
             return Refusal(f"the certificate of {connection.certified} is not valid for node {hello.name}")
         if is_local and hello.role == "gateway":
             hello = msgspec.structs.replace(hello, cluster=self._engine().membership.cluster)
@@ -141,6 +149,7 @@ class Handshake:
             {peer.cluster for peer in configured if not peer.blank},
             report.level,
             report.level_max,
+            self._gateways() if hello.role == "gateway" else None,
         )
         refusal = refuse(hello, local)
         if refusal is None:

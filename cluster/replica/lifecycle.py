@@ -27,6 +27,7 @@ from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, SnapshotChunk
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.replica.entry_repair import EntryRepairer, read_patches
 from trimaran.cluster.replica.replica import Replica
@@ -66,6 +67,11 @@ class TickResult(Enum):
     RESTARTED = auto()
 
 
+def _shard(membership: Membership) -> int:
+    """Return the shard of a membership. Copies that it lists belong to later shards."""
+    return min(map(shard_of, membership.members))
+
+
 class Lifecycle:
     """Owns the store and the replica, or the stub that replaces the replica during a repair."""
 
@@ -90,6 +96,8 @@ class Lifecycle:
         """
         self._name, self._directory = name, directory
         self._configured, self._persisted = membership, read_members(directory)
+        if self._persisted is not None and _shard(self._persisted) != _shard(membership):
+            self._persisted = None  # it is that of the parent, from before this shard was split off
         self._membership = self._persisted or membership
         self._open_store, self._create_replica, self._post, self._monotonic = (
             open_store,
@@ -293,8 +301,9 @@ class Lifecycle:
             )
         elif self._was_lost and not is_lost:
             self._was_lost = False
-            self.counters.repairs += 1
-            _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)
+            if self.counters.damages or not shard_of(self._name):  # every new replica of a data shard starts as lost
+                self.counters.repairs += 1
+                _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)
         if replica.engine.is_trusted and self._membership is not replica.engine.membership:
             self._persist_membership(replica.engine.membership)
 
@@ -436,6 +445,13 @@ class Lifecycle:
             self._persist_membership(last)
         self._close()
         set_aside(self._directory, keeps_log)
+        self.replica = self._open()
+
+    def change_shard(self, membership: Membership) -> None:
+        """Reopen the store as a replica of the new shard that this copy was made for (`cluster.replica.founding`)."""
+        self._configured = self._membership = membership
+        self._persisted = None
+        self._inbox.clear()
         self.replica = self._open()
 
     def resync(self, source: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.staleness import Staleness
 
 BEHIND_ENTRIES_MAX = 1000
@@ -17,6 +18,8 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         return f"this replica is damaged and is waiting to be repaired from the other nodes: {damage}"
     if engine.leader is not None and engine.snapshot_error is not None:
         return engine.snapshot_error
+    if engine.is_lost and shard_of(engine.name):
+        return "this replica started empty and is catching up from the other replicas"
     if engine.is_lost:
         return "this replica was reset after damage and is catching up from the other nodes"
     if engine.leader is None and not engine.is_trusted and engine.initialized_peers:

@@ -53,6 +53,7 @@ from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.search import BrowseByState
+from trimaran.storage.placement import read_shard_map
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.shard import clock_ms
@@ -89,15 +90,20 @@ class Replica:
         metrics: ReplicaMetrics | None = None,
         level_max: int = LEVEL_MAX,
         auto_finish_upgrade: bool = False,
+        clock: ClusterClock | None = None,
+        is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
         """Build a replica on an open store.
 
         `damage` describes known damage to the store (`cluster.replica.reset`). `counters` and `metrics` belong to the
-        process and outlive a replica. See `cluster.replica.levels` for `level_max` and `auto_finish_upgrade`.
+        process and outlive a replica. See `cluster.replica.levels` for `level_max` and `auto_finish_upgrade`. A copy in
+        a split stops at `is_last_entry`, and passes its `clock` on to the new shard, so that no lease ends early.
         """
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
-        self.clock = ClusterClock(monotonic)
+        self.clock = clock or ClusterClock(monotonic)
+        self.shard_map = read_shard_map(store)
+        """The applied shard map. It is empty except in shard 0."""
         self._outbox, self._disk_space = Outbox(post, answer, answer_change), ClusterDiskSpace(disk_reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
@@ -108,7 +114,17 @@ class Replica:
         self._access_index = 0
         self._polled_s = -inf
         self._choose_cluster, self._on_conflict = choose_cluster, on_conflict
-        self.engine = Engine(name, members, store, self, monotonic=monotonic, rng=rng, tuning=tuning, cluster=cluster)
+        self.engine = Engine(
+            name,
+            members,
+            store,
+            self,
+            monotonic=monotonic,
+            rng=rng,
+            tuning=tuning,
+            cluster=cluster,
+            is_last_entry=is_last_entry,
+        )
         self._levels = Levels(store, self.engine, self._connected, level_max=level_max, auto_finish=auto_finish_upgrade)
         self._upgrades = Upgrades(store, self.engine, self._connected, self._levels)
         self._migration = self._upgrades.migration
@@ -423,6 +439,8 @@ class Replica:
         self._levels.is_founding = False
         if result.is_upgrade:
             self._upgrades.reload()
+        if result.is_placement_changed:
+            self.shard_map = read_shard_map(self._store)
         if self._leadership is not None:
             self._leadership.applied(index, term, result)
 
@@ -534,6 +552,8 @@ class Replica:
             level=self._levels.level,
             level_max=self._levels.level_max,
             has_old_idempotency_keys=self._migration.has_old_idempotency_keys(self.clock.now_ms()),
+            map_version=self.shard_map.version,
+            sealed=(engine.last_index, engine.data_id) if engine.is_sealed else None,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

@@ -53,6 +53,12 @@ def remove_damage_record(directory: Path) -> None:
     sync_directory(directory)
 
 
+def remove_side_files(directory: Path) -> None:
+    """Remove both files, because the store is about to belong to another shard."""
+    (directory / _MEMBERS_FILE).unlink(missing_ok=True)
+    remove_damage_record(directory)
+
+
 def read_members(directory: Path) -> Membership | None:
     """Read the membership that was in effect when the store was last readable. Return None if it is unknown."""
     try:

@@ -21,7 +21,7 @@ from trimaran.storage.levels import LEVEL_MAX
 class EngineStub:
     """Replaces the Raft engine while the store is unusable. It only tracks the membership."""
 
-    is_leader = is_blank = False
+    is_leader = is_blank = is_trusted = False
     initialized = True  # a damaged store implies that the cluster was founded
     data_id = ""
 

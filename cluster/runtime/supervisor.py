@@ -2,16 +2,28 @@
 
 The design is crash-only: if a child exits unexpectedly, the whole node stops, and the service manager restarts it. If
 the supervisor itself dies, even by SIGKILL, the kernel kills its children (`cluster.runtime.process.die_with_parent`).
+
+The replicas of data shards are *optional* children. They come and go while the node runs, and one that exits is
+restarted by itself, so that it does not take the node's other shards down. Only a failed disk stops the node.
 """
 
 from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from typing import Protocol
 
 import structlog
+
+from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
+
+POLL_S = 0.25
+"""Interval at which the optional children are compared with those that are wanted."""
+RESTART_S = (0.5, 30.0)
+"""Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
 _log = structlog.get_logger()
 
@@ -26,7 +38,23 @@ class Child:
     """The file descriptors that it inherits, besides the standard ones."""
 
 
-async def supervise(children: Sequence[Child], *, stop_s: float, on_stopping: Callable[[], None] = lambda: None) -> int:
+class OptionalChildren(Protocol):
+    """A changing set of children."""
+
+    def wanted(self) -> Sequence[Child]:
+        """Return the children that should be running now."""
+
+    async def clean_up(self, running: Collection[str]) -> None:
+        """Remove the files of children that are neither wanted nor among the `running`."""
+
+
+async def supervise(
+    children: Sequence[Child],
+    *,
+    stop_s: float,
+    on_stopping: Callable[[], None] = lambda: None,
+    optional: OptionalChildren | None = None,
+) -> int:
     """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
 
     All children are signalled at the same time, because they order their own shutdown: a shard first hands over
@@ -38,16 +66,64 @@ async def supervise(children: Sequence[Child], *, stop_s: float, on_stopping: Ca
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
     running: dict[str, asyncio.subprocess.Process] = {}
+    keepers: list[asyncio.Task[int]] = []
     try:
         for child in children:
-            running[child.name] = await asyncio.create_subprocess_exec(
-                *child.argv, pass_fds=child.descriptors, preexec_fn=_ignore_ctrl_c
-            )
-        code = await _watch(running, stopping)
+            running[child.name] = await _start(child)
+        keepers = [asyncio.create_task(_keep_optional(optional, stop_s))] if optional is not None else []
+        code = await _watch(running, keepers, stopping)
     finally:
         on_stopping()
-        await asyncio.gather(*(_stop(name, process, stop_s) for name, process in running.items()))
+        for keeper in keepers:
+            keeper.cancel()
+        stops = (_stop(name, process, stop_s) for name, process in running.items())
+        await asyncio.gather(*stops, *keepers, return_exceptions=True)
     return code
+
+
+async def _start(child: Child) -> asyncio.subprocess.Process:
+    return await asyncio.create_subprocess_exec(*child.argv, pass_fds=child.descriptors, preexec_fn=_ignore_ctrl_c)
+
+
+async def _keep_optional(optional: OptionalChildren, stop_s: float) -> int:
+    """Start and stop the optional children as wanted. Return an exit code only if one reports a failed disk."""
+    keepers: dict[str, asyncio.Task[int]] = {}
+    try:
+        while True:
+            wanted = {child.name: child for child in optional.wanted()}
+            for name, keeper in list(keepers.items()):
+                if keeper.cancelled():
+                    del keepers[name]
+                elif keeper.done():
+                    return keeper.result()
+                elif name not in wanted and not keeper.cancelling():
+                    keeper.cancel()
+            for name in wanted.keys() - keepers.keys():
+                keepers[name] = asyncio.create_task(_keep_running(wanted[name], stop_s))
+            await optional.clean_up(keepers.keys())
+            await asyncio.sleep(POLL_S)
+    finally:
+        for keeper in keepers.values():
+            if not keeper.cancelling():
+                keeper.cancel()
+        await asyncio.gather(*keepers.values(), return_exceptions=True)
+
+
+async def _keep_running(child: Child, stop_s: float) -> int:
+    """Run a child, and restart it whenever it exits. Cancelling this stops the child."""
+    delay_s = RESTART_S[0]
+    while True:
+        process, started_s = await _start(child), time.monotonic()
+        try:
+            code = await process.wait()
+        finally:
+            await _stop(child.name, process, stop_s)
+        if code == EXIT_DISK_FAILED:
+            return code
+        delay_s = RESTART_S[0] if time.monotonic() - started_s > RESTART_S[1] else delay_s
+        _log.error("a child process exited: restarting it", process=child.name, code=code, delay_s=delay_s)
+        await asyncio.sleep(delay_s)
+        delay_s = min(2 * delay_s, RESTART_S[1])
 
 
 def _ignore_ctrl_c() -> None:
@@ -55,12 +131,14 @@ def _ignore_ctrl_c() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-async def _watch(running: dict[str, asyncio.subprocess.Process], stopping: asyncio.Event) -> int:
+async def _watch(
+    running: dict[str, asyncio.subprocess.Process], keepers: list[asyncio.Task[int]], stopping: asyncio.Event
+) -> int:
     exits = {asyncio.create_task(process.wait()): name for name, process in running.items()}
     stop_requested = asyncio.create_task(stopping.wait())
-    await asyncio.wait([*exits, stop_requested], return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait([*exits, *keepers, stop_requested], return_when=asyncio.FIRST_COMPLETED)
     code = 0
-    for exited, name in exits.items():
+    for exited, name in (exits | dict.fromkeys(keepers, "a data shard")).items():
         if exited.done() and not stop_requested.done():
             code = exited.result() if exited.result() > 0 else 1
             _log.error("a child process exited: stopping the node", process=name, code=exited.result())

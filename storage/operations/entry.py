@@ -55,6 +55,7 @@ from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperatio
 from trimaran.storage.operations.search import SearchOutcome, SearchQuery, StuckOutcome, StuckQuery
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
+from trimaran.storage.operations.shards.operations import ShardOperation, ShardOutcome, ShardQuery
 from trimaran.storage.operations.tags import check_unique, operation_tag
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery
@@ -122,6 +123,7 @@ Change = (
     | AdoptMigration
     | CreateSigningKey
     | BackupOperation
+    | ShardOperation
 )
 
 
@@ -142,6 +144,7 @@ Query = (
     | FindIdempotencyKey
     | GetAwsState
     | GetBackupStatus
+    | ShardQuery
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -180,6 +183,7 @@ Outcome = (
     | IdempotencyKeyFound
     | AwsState
     | BackupStatus
+    | ShardOutcome
 )
 
 Operation = Returns[Outcome]

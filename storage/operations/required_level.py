@@ -7,6 +7,7 @@ an older release would reject, or would apply while ignoring a field.
 from __future__ import annotations
 
 import re
+from typing import get_args
 
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TAGS_MAX
@@ -19,11 +20,13 @@ from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.redrive import PreviewRedrive, RetryDeadLetter, StartRedrive
 from trimaran.storage.operations.search import BrowseByState, FindFailingSchedules, FindStuckMessages, ListWaiting
+from trimaran.storage.operations.shards.operations import ShardOperation, ShardQuery
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.roles import READ_ONLY_ROLES
 
 _REASON_TYPE = re.compile(r'"reason_type"\s*:')
+_SHARD_REQUESTS = frozenset(get_args(ShardOperation | ShardQuery))
 
 
 def level_of(operation: Operation) -> int:
@@ -53,6 +56,8 @@ def level_of(operation: Operation) -> int:
         case CreateSigningKey() | GetAwsState():
             return 8
         case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster() | GetBackupStatus():
+            return 8
+        case _ if type(operation) in _SHARD_REQUESTS:
             return 8
         case PutTopic() if operation.expected_labels:
             return 8

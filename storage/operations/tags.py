@@ -86,6 +86,16 @@ OPERATION_TAGS = {
     "GetBackupStatus": 124,
     "BrowseByState": 130,
     "ListWaiting": 131,
+    "PutShardMap": 140,
+    "BeginSplit": 141,
+    "Fence": 142,
+    "EndSplit": 143,
+    "CleanUpSplit": 144,
+    "CopyQuotas": 145,
+    "GetShardMap": 146,
+    "GetPlacement": 147,
+    "ListNames": 148,
+    "ListPart": 149,
 }
 
 OUTCOME_TAGS = {
@@ -139,6 +149,9 @@ OUTCOME_TAGS = {
     "QueuePutWhilePaused": 125,
     "Browsed": 130,
     "WaitingList": 131,
+    "CurrentShardMap": 146,
+    "ShardPlacement": 147,
+    "NamePage": 148,
 }
 
 

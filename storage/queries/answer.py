@@ -12,9 +12,11 @@ from trimaran.storage.operations.messages import MessageQuery
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
+from trimaran.storage.operations.refusals import MOVED, Refused
 from trimaran.storage.operations.registrations import RegistrationQuery
 from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery, StuckQuery
+from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, ListNames, ListPart
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.queries import (
     access_keys,
@@ -25,6 +27,7 @@ from trimaran.storage.queries import (
     registrations,
     schedules,
     search,
+    shards,
     stuck,
     topics,
 )
@@ -35,6 +38,12 @@ from trimaran.storage.work.backup import find_last_backup, find_restore
 
 def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
     """Answer a query. Returns the outcome and its block of message bodies."""
+    if shards.is_misrouted(state, query):
+        return Refused(MOVED), b""
+    if isinstance(query, ListPart):
+        query = query.query
+    if isinstance(query, GetShardMap | GetPlacement | ListNames):
+        return shards.answer(state, query), b""
     if isinstance(query, MessageQuery):
         return messages.answer(state, query)
     if isinstance(query, StuckQuery):

@@ -23,8 +23,8 @@ from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList, QueueQuery
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
+from trimaran.storage.placement import listed
 from trimaran.storage.records import Queue
-from trimaran.storage.roles import matcher
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.work import rates
 
@@ -134,7 +134,7 @@ def _common_prefix(patterns: Sequence[str]) -> str:
 def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
-    is_wanted = matcher(query.patterns)
+    is_wanted = listed(state, query.patterns)
     shared = _common_prefix(query.patterns)
     for key, number in state.scan(keys.QUEUE_NAMES, max(query.after, shared).encode()):
         name = key[1:].decode()

@@ -30,9 +30,9 @@ from trimaran.storage.operations.search import (
     SearchQuery,
     WaitingList,
 )
+from trimaran.storage.placement import listed
 from trimaran.storage.queries import browse, content
 from trimaran.storage.queries.messages import keyed_after
-from trimaran.storage.roles import matcher
 
 QUEUES_LOOKED_AT = 200
 """Maximum queues in one query. It blocks the replica for about a millisecond."""
@@ -119,7 +119,7 @@ def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tu
 
 
 def _found_in(state: State, queue: records.Queue, query: SearchMessages) -> Iterator[FoundMessage]:
-    if not matcher(query.patterns)(queue.name):
+    if not listed(state, query.patterns)(queue.name):
         return
     if query.by == "key":
         for chunk_id, chunk, segment in islice(keyed_after(state, queue, query.text, 0), KEYED_MAX):
@@ -143,7 +143,7 @@ def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
     soonest = (keys.read_turn(key)[1] for key, _ in islice(state.scan(keys.TURNS), TURNS_LOOKED_AT))
     timers = _chunk_timers(state, [lane for lane in soonest if lane.startswith(keys.TIMER_CHUNK)], TIMERS_LOOKED_AT)
     subjects = dict.fromkeys(islice(timers, TIMERS_LOOKED_AT))  # each chunk once
-    is_wanted, consumer, bytes_left = matcher(query.patterns), query.text.encode(), HELD_BYTES_LOOKED_AT
+    is_wanted, consumer, bytes_left = listed(state, query.patterns), query.text.encode(), HELD_BYTES_LOOKED_AT
     for number, chunk_id in map(keys.read_chunk_subject, subjects):
         record, queue = state.get(keys.chunk_key(number, chunk_id)), state.get(keys.queue_key(number))
         if record is None or queue is None:

@@ -27,6 +27,7 @@ from trimaran.storage.operations.search import (
     StuckQuery,
     StuckQueue,
 )
+from trimaran.storage.placement import listed
 from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Segment
 
 WINDOW = 16
@@ -157,13 +158,14 @@ def _describe(chunk_id: int, chunk: Chunk, segment: Segment, since_ms: int) -> S
 def _failing_schedules(state: State, after: str) -> FailingSchedules:
     """Skip paused schedules, and those that were changed after they failed: an operator has dealt with them."""
     found, bytes_left, last = list[FailingSchedule](), PAGE_BYTES, after
+    is_owned = listed(state)
     for key, record in state.scan(keys.SCHEDULES, after.encode() + b"\0"):
         if bytes_left <= 0:
             return FailingSchedules(found, last)
         bytes_left -= LIST_RECORD_BYTES + len(record) // 16  # a body is copied, which is much cheaper than decoding
         schedule, last = records.decode_schedule(record), key[1:].decode()
         plan = schedule.plan
-        if schedule.error and not plan.paused and schedule.error_ms >= schedule.changed_ms:
+        if schedule.error and not plan.paused and schedule.error_ms >= schedule.changed_ms and is_owned(last):
             has_ended = schedule.next_ms == NEVER
             found.append(
                 FailingSchedule(last, plan.queue, plan.topic, schedule.error, schedule.last_sent_ms, has_ended)

@@ -50,11 +50,16 @@ types may not, because stores of older releases are decoded with them.
     L                    [Quota]    the quotas, sorted by pattern
     U HOLDER             Usage      the usage of an access key or a quota pattern
     U 0xff HOLDER        u32        the overhead that the quota counts for each message; absent if set at level 7
+    U 0xfe HOLDER        Usage      in a data shard, the usage of the quota in all other data shards
+    J NAME 0xff NAME     -          a link, stored in both directions (`storage.rules.shards.links`)
     M                    -          the cluster membership, owned by the Raft engine (`cluster.raft.membership`)
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
     Vb                   LastBackup the newest restore point that a backup process has reported
     Vr                   Restore    present only in a cluster that was restored from a backup
+    Vm                   ShardMap   only in shard 0, once a change of the shards has been requested
+    Vp                   Placement  the names that this shard serves; absent if it has never been split
+    Vq                   u64        in a data shard, the version of its copy of the quotas
     W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications
 

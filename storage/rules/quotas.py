@@ -14,6 +14,7 @@ from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota, QuotaOperation, QuotaPut
 from trimaran.storage.operations.refusals import QUOTA_LIMIT, QUOTA_NOT_FOUND, Refused
+from trimaran.storage.operations.shards.operations import CopyQuotas
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.access_keys import touch
@@ -61,6 +62,21 @@ def delete_quota(work: UnitOfWork, pattern: str) -> Outcome:
     if work.level >= 8:
         work.state.delete(keys.message_overhead_key(pattern))
     put_usage(work, pattern, count(work.state, Quota(pattern)) if is_for_key(pattern) else Usage())
+    return Done()
+
+
+def copy_quotas(work: UnitOfWork, operation: CopyQuotas) -> Done:
+    """Make a data shard's quotas equal to those of shard 0, and store their usage in the other shards."""
+    if operation.version < keys.read_u64(work.state.get(keys.QUOTAS_VERSION_KEY) or bytes(8)):
+        return Done()
+    work.state.put(keys.QUOTAS_VERSION_KEY, keys.u64(operation.version))
+    for pattern in sorted(table(work.state).keys() - {quota.pattern for quota in operation.quotas}):
+        delete_quota(work, pattern)
+        work.state.delete(keys.usage_elsewhere_key(pattern))
+    for quota, elsewhere in zip(operation.quotas, operation.elsewhere, strict=True):
+        if table(work.state).get(quota.pattern) != quota:
+            put_quota(work, PutQuota(quota))
+        work.state.put(keys.usage_elsewhere_key(quota.pattern), records.encode(elsewhere))
     return Done()
 
 

@@ -35,6 +35,7 @@ from trimaran.storage.operations.topics import (
     TopicPut,
 )
 from trimaran.storage.records import Queue, Subscription, Topic
+from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.work import usage
 from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -96,6 +97,7 @@ def delete_topic(work: UnitOfWork, name: str) -> Outcome:
         work.cancel_timer(topic.routes_due_ms, keys.TIMER_ROUTES, name.encode())
     work.set_timer(work.now_ms, keys.TIMER_TOPIC, keys.u32(topic.number))
     work.state.delete(keys.topic_key(name))
+    unlink(work, name)
     work.shard.topics -= 1
     usage.give_back(work, "topics", name, topic.owner)
     return Done()

@@ -26,6 +26,7 @@ from trimaran.storage.limits import (
     PIECES_MAX,
     SESSION_WINDOW_MS,
 )
+from trimaran.storage.placement import find_ownership
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
 from trimaran.storage.work import lanes, lifetimes, usage
 from trimaran.storage.work.backup import is_cluster_paused
@@ -56,6 +57,10 @@ class UnitOfWork:
         self.now_ms = self.shard.clock_ms = max(self.shard.clock_ms, at_ms)
         self.is_paused = is_cluster_paused(state)
         """Whether the cluster is paused after a restore (`storage.rules.backup`)."""
+        self.ownership = find_ownership(state)
+        """The names that this shard serves; None if it serves all."""
+        self.is_placement_changed = False
+        """Whether the entry has changed the shard's placement or the shard map."""
         self.tails: dict[int, int] = {}
         """For each queue number, the chunk that this entry's plain sends are appended to."""
         self.receive_bytes_left = ENTRY_RECEIVE_BYTES_MAX

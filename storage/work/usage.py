@@ -52,6 +52,12 @@ def used_by(state: State, holder: str) -> Usage:
     return Usage() if found is None else records.decode_usage(found)
 
 
+def used_elsewhere(state: State, holder: str) -> Usage:
+    """Read a quota's usage in the other shards, as the controller last copied it."""
+    found = state.get(keys.usage_elsewhere_key(holder))
+    return Usage() if found is None else records.decode_usage(found)
+
+
 def put_usage(work: Work, holder: str, usage: Usage) -> None:
     """Write the usage of an access key or a pattern."""
     if usage == Usage():
@@ -73,8 +79,8 @@ def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | 
     quotas, usages = table(work.state), [used_by(work.state, each) for each in holders]
     for holder, usage in zip(holders, usages, strict=True):
         limit, used = getattr(quotas.get(holder), kind, 0), getattr(usage, kind)
-        if limit and used >= limit:
-            return Refused(QUOTA_EXCEEDED, limit, detail=kind, queue=holder, used=used)
+        if limit and (total := used + getattr(used_elsewhere(work.state, holder), kind)) >= limit:
+            return Refused(QUOTA_EXCEEDED, limit, detail=kind, queue=holder, used=total)
         if holder == owner and used >= left:
             return Refused(SHARE_EXCEEDED, used, detail=kind, queue=holder, used=used)
     for holder, usage in zip(holders, usages, strict=True):
@@ -112,8 +118,10 @@ def refuse_bytes(work: Work, name: str, owner: str, size: int, messages: int) ->
     quotas = table(work.state)
     for holder in _holders(work, name, owner):
         limit = quotas[holder].stored_bytes if holder in quotas else 0
-        used = used_by(work.state, holder).stored_bytes if limit else 0
-        if limit and used + size + messages * message_overhead(work.state, holder) > limit:
+        if not limit:
+            continue
+        used = used_by(work.state, holder).stored_bytes + used_elsewhere(work.state, holder).stored_bytes
+        if used + size + messages * message_overhead(work.state, holder) > limit:
             return Refused(QUOTA_EXCEEDED, limit, detail="stored_bytes", queue=holder, used=used)
     return None
 

@@ -18,17 +18,18 @@ from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.cluster.audit import AuditLog, ChangeRecord
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import Merging
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, ResourcesResponse, ScrubReport
+from trimaran.cluster.replica.layout import Layout
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
@@ -48,7 +49,7 @@ from trimaran.storage.queries.shard import dead_lettered_count, queue_count
 START_MS = 1_700_000_000_000
 
 
-class FakeClient(ClusterClient):
+class FakeClient(ShardRouter):
     """A cluster client that applies operations directly.
 
     `fails_with`: the error that operations raise. `asked`: all submitted operations, in order. `now_ms`: cluster time.
@@ -78,6 +79,11 @@ class FakeClient(ClusterClient):
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
         self._sent = asyncio.Condition()
         self._session = 1
+        self._submit_release = None
+        self.layout, self.data_shards = Layout(), {}
+
+    def submit_to(self, shard: int, operation: Operation, block: bytes = b"", *, timeout_ms: int):
+        return self.submit(operation, block, timeout_ms=timeout_ms)
 
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         self.asked.append(operation)

@@ -156,12 +156,17 @@ class Cluster:
 
     def join(self, name: str) -> Node:
         """Start a new node whose peers are the existing nodes and itself. It is not a member yet."""
+        node = self.new_node(name)
+        node.start()
+        return node
+
+    def new_node(self, name: str) -> Node:
+        """Like `join`, but do not start the node."""
         directory = next(iter(self.nodes.values())).log.parent
         http, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
         others = {other.name: other.raft for other in self.nodes.values()} | {name: raft}
         peers = ",".join(f"{other}={address}" for other, address in others.items())
         node = self.nodes[name] = Node(name, directory / name, directory / f"{name}.log", http, raft, peers, self.extra)
-        node.start()
         return node
 
     async def __aenter__(self) -> Cluster:

@@ -43,6 +43,12 @@ def _address(text: str) -> Address:
         raise ConfigError(str(error)) from None
 
 
+SHARD_PORTS, SHARD_PORTS_MAX = 16, 256
+"""The default and the maximum number of ports for replicas of data shards."""
+PORT_MAX = 65_535
+_PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+
+
 def _setting(description: str, **bounds: Any) -> msgspec.Meta:
     return msgspec.Meta(description=description, **bounds)
 
@@ -67,6 +73,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "After a membership change, the cluster's own record takes precedence."
         ),
     ] = {}
+    shard_ports: Annotated[
+        str,
+        # Each replica is a process with its own port. None is opened until shards are enabled.
+        _setting(
+            "Ports for this node's replicas of data shards, one for each: FIRST-LAST, or a comma-separated list. The "
+            f"other nodes must be able to reach them. Default: the {SHARD_PORTS} ports after that of --raft."
+        ),
+    ] = ""
     gateways: Annotated[int, _setting("Number of HTTP processes. Add one for each spare core.", ge=1, le=64)] = 1
 
     store_bytes_max: Annotated[
@@ -272,6 +286,7 @@ def check(config: Config) -> None:
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
     _check_peers(config, raft)
+    shard_ports(config)
     for name, url in (("--public-url", config.public_url), ("--otlp-url", config.otlp_url)):
         if url and not _URL.fullmatch(url):
             raise ConfigError(f"{name} {url!r} is not a URL: expected http(s)://HOST[:PORT][/PATH]")
@@ -285,6 +300,24 @@ def check(config: Config) -> None:
             "--https-cert and --https-key, or add --plain-http if a proxy terminates TLS or the network is trusted"
         )
     _check_order(config)
+
+
+def shard_ports(config: Config) -> list[int]:
+    """Return the ports that the node offers for replicas of data shards. Raises `ConfigError`."""
+    ports: list[int] = []
+    for part in config.shard_ports.split(",") if config.shard_ports else ():
+        found = _PORT_RANGE.fullmatch(part.strip())
+        first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+        if not 0 < first <= last <= PORT_MAX or len(ports) + last - first >= SHARD_PORTS_MAX:
+            raise ConfigError(
+                f"--shard-ports {config.shard_ports!r}: expected at most {SHARD_PORTS_MAX} ports, such as 7801-7816"
+            )
+        ports += range(first, last + 1)
+    if not config.raft:
+        return []
+    own = _address(config.raft).port, _address(config.http).port
+    offered = ports or range(own[0] + 1, min(own[0] + SHARD_PORTS, PORT_MAX) + 1)
+    return [port for port in offered if port not in own]
 
 
 def _check_exporter() -> None:

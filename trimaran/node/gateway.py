@@ -22,6 +22,7 @@ from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import track_start_times
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import NO_SHARD
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
 from trimaran.cluster.runtime.process import (
@@ -33,6 +34,8 @@ from trimaran.cluster.runtime.process import (
     raise_descriptor_limit,
     reuse_memory,
 )
+from trimaran.cluster.shards.controller import Controller
+from trimaran.cluster.shards.upkeep import Upkeep
 from trimaran.node import without_seal_key
 from trimaran.node.config import Config
 from trimaran.node.notify import report_state
@@ -49,7 +52,7 @@ _log = structlog.get_logger()
 async def run(config: Config, gateway: GatewayConfig) -> None:
     """Serve until SIGTERM. Raises `OSError` if the address cannot be bound."""
     if not config.otlp_url:
-        await _serve(config, gateway, ClusterClient)
+        await _serve(config, gateway, ShardRouter)
         return
     from trimaran.api.monitoring import otlp, spans  # these need the `tracing` extra
 
@@ -57,7 +60,7 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
         await _serve(config, gateway, spans.TracingClient, spans.Spans(tracer, config.trace_percent).middleware)
 
 
-async def _serve(config: Config, gateway: GatewayConfig, client_type: type[ClusterClient], *around: Middleware) -> None:
+async def _serve(config: Config, gateway: GatewayConfig, client_type: type[ShardRouter], *around: Middleware) -> None:
     loop = asyncio.get_running_loop()
     exit_on_unhandled_error(loop)
     files = tls_files(config, gateway.unsealed)
@@ -97,6 +100,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
     if gateway.number == 0:
         tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
         tasks.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
+        tasks += [forever(Controller(client).run()), forever(Upkeep(client).run())]
     if gateway.number == 0 and gateway.unsealed:
         tasks.append(forever(_stop_at_access_key(client, config)))
     if config.gateways > 1:

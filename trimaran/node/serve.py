@@ -21,8 +21,9 @@ from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
-from trimaran.node.config import TLS_FILES, Config
+from trimaran.node.config import TLS_FILES, Config, shard_ports
 from trimaran.node.notify import Notifier
+from trimaran.node.replicas import DataReplicas
 from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_MARGIN_S = 2.0
@@ -118,12 +119,14 @@ def serve(config: Config) -> int:
 async def _supervise(config: Config, identity: Identity, unsealed: bool, derived_from: bytes) -> int:
     stop_s = config.request_timeout_ms / 1000 + STOP_MARGIN_S
     address = os.environ.pop("NOTIFY_SOCKET", "")
+    shard = _shard_config(config, identity, unsealed)
+    replicas = DataReplicas(config.data, shard)
     if not address:
-        return await supervise(_children(config, identity, unsealed, derived_from), stop_s=stop_s)
+        return await supervise(_children(config, shard, unsealed, derived_from), stop_s=stop_s, optional=replicas)
     notifier = Notifier(address, config.gateways)
     notifier.start()
-    children = _children(config, identity, unsealed, derived_from, notifier.descriptor)
-    return await supervise(children, stop_s=stop_s, on_stopping=notifier.stopping)
+    children = _children(config, shard, unsealed, derived_from, notifier.descriptor)
+    return await supervise(children, stop_s=stop_s, on_stopping=notifier.stopping, optional=replicas)
 
 
 def check_certificates(config: Config, unsealed: bool = False) -> bytes:
@@ -168,21 +171,14 @@ def _check_free(flag: str, address: Address) -> None:
         raise OSError(f"{flag} {address}: cannot listen there: {cause}") from error
 
 
-def _children(
-    config: Config,
-    identity: Identity,
-    unsealed: bool = False,
-    derived_from: bytes = b"",
-    state_descriptor: int | None = None,
-) -> list[Child]:
-    gateway_socket = socket_path(config)
-    shard = ShardConfig(
+def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ShardConfig:
+    return ShardConfig(
         parent=os.getpid(),
         node=config.node,
         cluster=identity.cluster,
         shard=0,
         directory=str(config.data / "shard-0"),
-        socket=gateway_socket,
+        socket=socket_path(config),
         listen=config.raft,
         peers=dict(config.members),
         founders=identity.members,
@@ -197,11 +193,15 @@ def _children(
         log_level=config.log_level,
         tls=tls_files(config, unsealed),
         auto_finish_upgrade=config.auto_finish_upgrade,
+        shard_ports=shard_ports(config),
     )
+
+
+def _children(
+    config: Config, shard: ShardConfig, unsealed: bool, derived_from: bytes, state_descriptor: int | None = None
+) -> list[Child]:
     gateways = [
-        GatewayConfig(
-            os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed, derived_from, state_descriptor
-        )
+        GatewayConfig(os.getpid(), shard.socket, config.to_json().decode(), n, unsealed, derived_from, state_descriptor)
         for n in range(config.gateways)
     ]
     inherited = () if state_descriptor is None else (state_descriptor,)

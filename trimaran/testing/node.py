@@ -13,8 +13,8 @@ import msgspec
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.cluster.audit import AuditLog
-from trimaran.cluster.client.client import ClusterClient as Gateway
 from trimaran.cluster.client.links import Leader
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import (
@@ -32,6 +32,8 @@ from trimaran.cluster.network.wire import (
     LocalReadRequest,
     MetricsRequest,
     MetricsResponse,
+    ResourcesRequest,
+    ResourcesResponse,
     control_request_decoder,
 )
 from trimaran.cluster.raft.tuning import Tuning
@@ -48,7 +50,7 @@ RENEWED_LEASE_MS = 30_000
 """The time that is left of a renewed lease after the clock has been advanced."""
 
 
-class _Shard(Gateway):
+class _Shard(ShardRouter):
     """A gateway's cluster client with an embedded single-replica shard, which is ticked whenever a timer is due."""
 
     def __init__(self) -> None:
@@ -152,6 +154,8 @@ class _Shard(Gateway):
             case MetricsRequest():
                 shard = self._replica.measure(ProcessMetrics(), ())
                 return MetricsResponse(question.number, shard, {question.name: question.own})
+            case ResourcesRequest():
+                return ResourcesResponse(question.number, 0, 0, 0)
             case KeyUsageRequest():
                 self._key_usage.add(question.used_ms)
                 return KeyUsageResponse(question.number, self._key_usage.last_ms)

@@ -1,0 +1,115 @@
+"""A gateway's client for a data shard. Its node need not have a replica of that shard."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from math import inf
+
+from trimaran.cluster.client.client import ClusterClient, Submit
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.links import Link, Links
+from trimaran.cluster.client.status import STALE_S, ShardStatus
+from trimaran.cluster.network.tls import Tls
+from trimaran.cluster.network.wire import Connection, Report
+from trimaran.cluster.raft.names import node_of, shard_of
+
+CONNECT_S = 5.0
+"""How long requests wait for the first leader of a shard, which may only just have been founded."""
+
+
+class _DataShardLinks(Links):
+    """Connections to the replicas that the shard map lists. Any of them can vouch for the shard's quorum."""
+
+    _patient_until_s = inf
+
+    def start(self) -> None:
+        """See `Links.start`."""
+        self._addresses, self._links = {}, {}
+        self._patient_until_s = time.monotonic() + CONNECT_S
+        super().start()
+
+    def follow(self, addresses: Mapping[str, str]) -> None:
+        """Keep connections to exactly these replicas."""
+        self._connect_to(addresses)
+        own = (link for name, link in self._links.items() if node_of(name) == self._node and self._is_member(name))
+        self.own = next(own, Link())
+
+    def _is_member(self, name: str) -> bool:
+        return shard_of(name) == self.shard
+
+    @property
+    def is_isolated(self) -> bool:
+        """See `Links.is_isolated`."""
+        return super().is_isolated and time.monotonic() > self._patient_until_s
+
+    def refresh_quorum(self) -> None:
+        """Record whether any replica that is still reporting is in contact with a majority."""
+        self.note_quorum(any(report.has_quorum for name, report in self.reports().items() if self._is_member(name)))
+
+    def _on_report(self, name: str, report: Report) -> None:
+        if report.serving:
+            self._patient_until_s = -inf
+        self.refresh_quorum()
+        self._choose_leader()
+        if self.leader is None or self.leader.name == name:
+            self.members = [member for member in report.members if self._is_member(member.name)]
+
+    def _on_lost(self, name: str, link: Link) -> None:
+        self.refresh_quorum()
+        if link is self.own:
+            self._on_own_lost()
+
+
+class DataShardClient(ClusterClient):
+    """Connects one gateway to one data shard."""
+
+    _links_type = _DataShardLinks
+    _links: _DataShardLinks
+
+    def __init__(self, node: str, shard: int, cluster: str, tls: Tls | None, route: Submit) -> None:
+        """`route` submits an operation to the shard that has its queue by then."""
+        super().__init__(node, "", tls)
+        self._links.shard, self._links.cluster, self._submit_release = shard, cluster, route
+        self._no_majority = f"shard {shard} has no majority that this node can reach"
+        self._links.start()
+
+    def follow(self, addresses: Mapping[str, str]) -> None:
+        """Keep connections to exactly these replicas."""
+        self._links.follow(addresses)
+
+    def _raise_if_unavailable(self) -> None:
+        if self._links.is_isolated:
+            raise ClusterError("not_done", self._no_majority)
+
+    def _reader(self) -> Connection:
+        """Return this node's replica if it is ready, otherwise the leader, otherwise the most current replica."""
+        links, now_s = self._links, time.monotonic()
+        leader = links.leader.name if links.leader is not None else None
+        ranked = [
+            ((report.trouble is None, link is links.own, name == leader, report.applied_index), link.connection)
+            for name, report in links.reports().items()
+            if shard_of(name) == links.shard
+            and (link := links.of(name)) is not None
+            and link.connection is not None
+            and now_s - link.heard_s < STALE_S
+        ]
+        if not ranked:
+            raise ClusterError("not_done", f"no replica of shard {links.shard} can be reached")
+        return max(ranked, key=lambda each: each[0])[1]
+
+    def shard_status(self) -> ShardStatus:
+        """Return the shard's status, as its leader reports it. The leader is given by the name of its node."""
+        links = self._links
+        reports = {name: report for name, report in links.reports().items() if shard_of(name) == links.shard}
+        if links.leader is not None and (report := reports.get(links.leader.name)) is not None:
+            leader, trouble = node_of(report.node), None
+        else:
+            report = max(reports.values(), key=lambda each: each.applied_index, default=None)
+            has_quorum = any(each.has_quorum for each in reports.values())
+            leader, trouble = None, "no leader is known" if has_quorum else self._no_majority
+        if report is None:
+            return ShardStatus(links.shard, None, 0, 0, 0, trouble)
+        return ShardStatus(
+            links.shard, leader, report.term, report.commit_index, report.applied_index, trouble, report.shortage
+        )

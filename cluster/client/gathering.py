@@ -1,0 +1,191 @@
+"""Queries whose results come from several shards: how to ask each shard, and how to merge the responses.
+
+A shard that `ask` reports as unavailable is left out. Local reads allow that, so that the console and the metrics show
+the other shards during an outage. For all other reads, `ask` raises.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec.structs import astuple, replace
+
+from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.queues import ListQueues, QueueList
+from trimaran.storage.operations.quotas import ListQuotas, QuotaList
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import GetRegistration, ListRegistrations, RegistrationList
+from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
+from trimaran.storage.operations.search import (
+    LAST_NUMBER,
+    FailingSchedules,
+    FindFailingSchedules,
+    FindStuckMessages,
+    MessagesFound,
+    SearchMessages,
+    StuckMessages,
+    StuckQueue,
+)
+from trimaran.storage.operations.shards.operations import Listing, ListPart
+from trimaran.storage.operations.topics import ListTopics, TopicList
+from trimaran.storage.placement import Routes
+from trimaran.storage.records import Usage
+
+_T = TypeVar("_T")
+
+_PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] = {
+    ListQueues: (QueueList, lambda info: info.queue),
+    ListTopics: (TopicList, lambda info: info.topic),
+    ListSchedules: (ScheduleList, lambda schedule: schedule.name),
+}
+"""For each list: its outcome, whose only field has the items, and the name of an item."""
+
+_GATHERED = frozenset(
+    {*_PAGES, FindFailingSchedules, FindStuckMessages, ListQuotas, GetRegistration, ListRegistrations}
+)
+
+
+class RefusedError(Exception):
+    """One shard has refused its part, and that refusal is the outcome of the whole query."""
+
+    def __init__(self, refusal: Refused) -> None:
+        super().__init__(refusal.code)
+        self.refusal = refusal
+
+
+def is_gathered(operation: Operation) -> bool:
+    """Whether the result of an operation comes from several shards."""
+    return type(operation) in _GATHERED or (type(operation) is SearchMessages and not operation.queue)
+
+
+async def all_of(awaitables: Iterable[Awaitable[_T]]) -> list[_T]:
+    """Like `asyncio.gather`, but cancel the others at the first error."""
+    tasks = [asyncio.ensure_future(each) for each in awaitables]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+class Gathering(NamedTuple):
+    """One attempt to answer a query under one version of the map."""
+
+    shards: Sequence[int]
+    steps: int
+    routes: Routes
+    ask: Callable[[int, Operation], Awaitable[Outcome | None]]
+    """Sends a query to a shard, and returns None if that shard is unavailable. Raises `RefusedError`."""
+    ask_optional: Callable[[int, Operation], Awaitable[Outcome | None]]
+    """Like `ask`, but returns None instead of raising. It is for details that shard 0's response can do without."""
+
+    async def answer(self, query: Operation) -> Outcome:
+        """Return the merged outcome of a query for which `is_gathered` is true. Raises `RefusedError`."""
+        match query:
+            case ListQueues() | ListTopics() | ListSchedules():
+                return await self._list(query)
+            case SearchMessages():
+                return await self._search(query)
+            case FindFailingSchedules():
+                return await self._failing_schedules(query)
+            case FindStuckMessages():
+                return await self._stuck_messages(query)
+            case GetRegistration() | ListRegistrations():
+                return await self._registrations(query)
+            case _:
+                return await self._quotas()
+
+    async def _part(self, shard: int, query: Listing) -> Outcome | None:
+        return await self.ask(shard, ListPart(self.steps, query))
+
+    async def _list(self, query: ListQueues | ListTopics | ListSchedules) -> Outcome:
+        """Merge one page of each shard, up to the smallest last name of a page that has a continuation."""
+        outcome_type, name_of = _PAGES[type(query)]
+
+        async def page(shard: int, wanted: ListQueues | ListTopics | ListSchedules) -> list[Any]:
+            found = await self._part(shard, wanted)
+            return [] if found is None else list(astuple(found)[0])
+
+        async def page_and_end(shard: int) -> tuple[list[Any], str | None]:
+            items = await page(shard, query)
+            last = name_of(items[-1]) if items else ""
+            # A page below the limit may have been cut by its size.
+            has_more = items and (len(items) >= query.limit or await page(shard, replace(query, after=last, limit=1)))
+            return items, last if has_more else None
+
+        pages = await all_of(map(page_and_end, self.shards))
+        end = min((last for _, last in pages if last is not None), default=None)
+        merged: dict[str, Any] = {}
+        for shard, (items, _) in zip(self.shards, pages, strict=True):
+            for item in items:
+                # A follower that has not applied a split yet still lists the names that have left.
+                if (name := name_of(item)) not in merged or self.routes.shard_of(name) == shard:
+                    merged[name] = item
+        return outcome_type([merged[name] for name in sorted(merged)[: query.limit] if end is None or name <= end])
+
+    async def _search(self, query: SearchMessages) -> Outcome:
+        """Search one shard after the other. The bits of the cursor above a queue number are the shard's position."""
+        position, start = divmod(query.start, LAST_NUMBER + 1)
+        if position >= len(self.shards):
+            return MessagesFound([])
+        found = await self._part(self.shards[position], replace(query, start=start))
+        page = found if isinstance(found, MessagesFound) else MessagesFound([])
+        position, start = (position + 1, LAST_NUMBER) if page.next_start is None else (position, page.next_start)
+        next_start = position * (LAST_NUMBER + 1) + start if position < len(self.shards) else None
+        return MessagesFound(page.messages, next_start)
+
+    async def _failing_schedules(self, query: FindFailingSchedules) -> Outcome:
+        found = await all_of(self._part(shard, query) for shard in self.shards)
+        pages = [page for page in found if isinstance(page, FailingSchedules)]
+        end = min((page.after for page in pages if page.after is not None), default=None)
+        by_name = {each.schedule: each for page in pages for each in page.schedules}
+        return FailingSchedules([by_name[name] for name in sorted(by_name) if end is None or name <= end], end)
+
+    async def _stuck_messages(self, query: FindStuckMessages) -> Outcome:
+        """Like a single shard, return the results for the first few queues, in the order of the query."""
+        by_shard: dict[int, list[str]] = {}
+        for name in query.queues:
+            by_shard.setdefault(self.routes.shard_of(name), []).append(name)
+        pages = await all_of(self.ask(shard, replace(query, queues=names)) for shard, names in by_shard.items())
+        results: dict[str, StuckQueue] = {}
+        for names, page in zip(by_shard.values(), pages, strict=True):
+            found = page.queues if isinstance(page, StuckMessages) else [StuckQueue(name, None, None) for name in names]
+            results.update(zip(names, found, strict=False))
+        count = next((at for at, name in enumerate(query.queues) if name not in results), len(query.queues))
+        return StuckMessages([results[name] for name in query.queues[:count]])
+
+    async def _registrations(self, query: GetRegistration | ListRegistrations) -> Outcome:
+        """Shard 0 has the registrations. Their copies in the data shards know when each client was last seen."""
+        listed = await self.ask(0, query)
+        assert isinstance(listed, RegistrationList)
+        by_id = {registration.id: registration for registration in listed.registrations}
+        waiting = dict.fromkeys(by_id, 0)
+        for copies in await all_of(self.ask_optional(shard, query) for shard in self.shards):
+            if not isinstance(copies, RegistrationList):
+                continue
+            for at, copy in enumerate(copies.registrations):
+                if copy.id in by_id:
+                    by_id[copy.id].seen_ms = max(by_id[copy.id].seen_ms, copy.seen_ms)
+                    waiting[copy.id] += copies.waiting[at] if copies.waiting else 0
+        return RegistrationList(listed.registrations, None if listed.waiting is None else list(waiting.values()))
+
+    async def _quotas(self) -> Outcome:
+        listed = await self.ask(0, ListQuotas())
+        assert isinstance(listed, QuotaList)
+        found = await all_of(self.ask(shard, ListQuotas()) for shard in self.shards)
+        parts = [part for part in found if isinstance(part, QuotaList)]
+        used = [
+            replace(total_usage(quota.pattern, parts), parties=own.parties)
+            for quota, own in zip(listed.quotas, listed.used, strict=True)
+        ]
+        return QuotaList(listed.quotas, used)
+
+
+def total_usage(pattern: str, parts: Iterable[QuotaList]) -> Usage:
+    """Add up a quota's usage in some data shards. Registrations are left out, because every shard has all of them."""
+    usages = [
+        used for part in parts for quota, used in zip(part.quotas, part.used, strict=True) if quota.pattern == pattern
+    ]
+    return replace(Usage(*map(sum, zip(*map(astuple, usages), strict=True))), parties=0)

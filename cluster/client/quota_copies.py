@@ -1,0 +1,55 @@
+"""Copies the quotas from shard 0 to the data shards, each with its usage in all other data shards.
+
+A quota whose names are in one shard is exact. Otherwise it can be exceeded by what the other shards have added since
+the last copy. The controller makes one every second, and a gateway makes one after it has changed a quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from trimaran.cluster.client.gathering import all_of, total_usage
+from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
+from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.quotas import ListQuotas, QuotaList
+from trimaran.storage.operations.shards.operations import CopyQuotas
+
+
+class QuotaCopier:
+    """Remembers what each shard has reported and was sent, so that an idle cluster logs nothing."""
+
+    def __init__(self, ask: Callable[[int, Operation], Awaitable[Outcome | None]]) -> None:
+        """`ask` submits an operation to a shard, and returns None if that shard is unavailable."""
+        self._ask = ask
+        self._reported: dict[int, QuotaList] = {}
+        self._sent: dict[int, CopyQuotas] = {}
+
+    async def copy(self, shards: Sequence[int], access_index: int | None = None) -> None:
+        """Update every data shard that is available. An unavailable one keeps counting with its last known usage.
+
+        `access_index` is that of shard 0's leader, if known. It saves all requests while there are no quotas.
+        """
+        if access_index is not None and all(
+            self._sent.get(each) == CopyQuotas(access_index, [], []) for each in shards
+        ):
+            return
+        defined = await self._ask(0, ListAccessKeys())
+        if not isinstance(defined, AccessKeyList):
+            return
+        await self._round(shards, defined)
+        if any(self._reported[shard].quotas != defined.quotas for shard in shards if shard in self._reported):
+            await self._round(shards, defined)  # a shard counts a quota's usage only once it has that quota
+
+    async def _round(self, shards: Sequence[int], defined: AccessKeyList) -> None:
+        found = await all_of(self._ask(shard, ListQuotas()) for shard in shards)
+        self._reported |= {shard: each for shard, each in zip(shards, found, strict=True) if type(each) is QuotaList}
+        await all_of(
+            self._update(shard, defined) for shard, each in zip(shards, found, strict=True) if each is not None
+        )
+
+    async def _update(self, shard: int, defined: AccessKeyList) -> None:
+        others = [part for other, part in self._reported.items() if other != shard]
+        elsewhere = [total_usage(quota.pattern, others) for quota in defined.quotas]
+        copy = CopyQuotas(defined.changed_index, defined.quotas, elsewhere)
+        if copy != self._sent.get(shard) and await self._ask(shard, copy) is not None:
+            self._sent[shard] = copy

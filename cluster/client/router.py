@@ -1,0 +1,340 @@
+"""Routes a gateway's operations to the shards of their names.
+
+The router is the client of shard 0, and has one more client for each data shard. Until a cluster has data shards, it
+passes everything straight to shard 0.
+
+The cached map may be outdated, because every shard checks ownership itself. An operation stays with one shard until
+that shard responds, and is routed again only after the refusal `MOVED`, which proves that it had no effect there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import posixpath
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.data_shard import DataShardClient
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.gathering import Gathering, RefusedError, all_of, is_gathered
+from trimaran.cluster.client.merging import NO_BLOCK
+from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.client.quota_copies import QuotaCopier
+from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.shard_problems import find_shard_problems
+from trimaran.cluster.client.status import Status
+from trimaran.cluster.network.tls import Tls, WatchedCertificates
+from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse, Report
+from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.replica.layout import Layout, socket_name
+from trimaran.storage.operations.backup import ResumeCluster
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import Keyed, Operation, Outcome, OutcomeT
+from trimaran.storage.operations.messages import AwaitCompletion
+from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, MOVED, Refused
+from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
+from trimaran.storage.operations.shards.names import names_of
+from trimaran.storage.operations.shards.operations import CurrentShardMap, GetShardMap
+from trimaran.storage.placement import Routes
+from trimaran.storage.records.shards import ShardMap
+
+RETRY_S = (0.05, 0.8)
+"""Initial and maximum delay before an operation that was answered `MOVED` is retried, unless a new map arrives."""
+SIDE_TIMEOUT_MS = 2000
+"""Timeout for reading the map, and for the requests to data shards that may fail without failing the client's."""
+STILL_MOVING = "the queue is moving to another shard, which took too long"
+
+_MOVED: Reply[Any] = Reply(Refused(MOVED), NO_BLOCK)
+
+
+class ShardRouter(ClusterClient):
+    """Connects one gateway to all shards."""
+
+    def __init__(
+        self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[WatchedCertificates] = ()
+    ) -> None:
+        """See `ClusterClient`. The sockets of this node's other replicas are in the same folder as `own`."""
+        super().__init__(node, own, tls, certificates)
+        self._own, self._tls = own, tls
+        self.layout = Layout()
+        """The latest known map, with the addresses of the nodes."""
+        self.routes = Routes(())
+        self.data_shards: dict[int, DataShardClient] = {}
+        self._map_changed = asyncio.Event()
+        self._fetching: asyncio.Task[None] | None = None
+
+    async def close(self) -> None:
+        """See `ClusterClient.close`."""
+        if self._fetching is not None:
+            self._fetching.cancel()
+        await asyncio.gather(super().close(), *(client.close() for client in self.data_shards.values()))
+
+    @property
+    def in_flight(self) -> int:
+        """See `ClusterClient.in_flight`."""
+        return super().in_flight + sum(client.in_flight for client in self.data_shards.values())
+
+    @property
+    def submitted(self) -> int:
+        """See `ClusterClient.submitted`."""
+        return super().submitted + sum(client.submitted for client in self.data_shards.values())
+
+    def client_of(self, shard: int) -> ClusterClient:
+        """Return the client of one shard, for its control requests and reports. Use `submit_to` for operations."""
+        return self.data_shards[shard] if shard else self
+
+    # --- the map ------------------------------------------------------------------------------------------------------
+
+    @property
+    def shard_map(self) -> ShardMap:
+        """The latest known map."""
+        return self.layout.shard_map
+
+    async def read_map(self, *, timeout_ms: int) -> ShardMap:
+        """Return the current map from the leader of shard 0. Raises `ClusterError`."""
+        outcome = (await self.submit_to(0, GetShardMap(), timeout_ms=timeout_ms)).outcome
+        if isinstance(outcome, CurrentShardMap):  # otherwise the level is too low for shards
+            self.adopt(outcome.shard_map)
+        return self.shard_map
+
+    def adopt(self, shard_map: ShardMap) -> None:
+        """Use a committed map, unless a later one is known."""
+        if shard_map.version <= self.shard_map.version:
+            return
+        if shard_map.steps != self.shard_map.steps:
+            self.routes = Routes(shard_map.steps)
+        self._follow(shard_map)
+        self._map_changed.set()
+        self._map_changed = asyncio.Event()
+
+    async def wait_for_map(self, version: int, timeout_s: float | None) -> None:
+        """Wait until a map after `version` is known, or for `timeout_s`."""
+        if self.shard_map.version <= version:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self._map_changed.wait()
+
+    def _follow(self, shard_map: ShardMap) -> None:
+        links = self._links
+        nodes = {member.name: member.address for member in links.members}
+        self.layout = Layout(links.cluster, nodes, shard_map)
+        for shard in shard_map.shards:
+            if shard not in self.data_shards:
+                self.data_shards[shard] = self._connect(shard)
+            addresses = self.layout.group(shard)
+            local = [name for name in addresses if node_of(name) == self._node and self._own.startswith("unix:")]
+            folder = posixpath.dirname(self._own)
+            self.data_shards[shard].follow(addresses | {name: f"{folder}/{socket_name(name)}" for name in local})
+
+    def _connect(self, shard: int) -> DataShardClient:
+        return DataShardClient(self._node, shard, self._links.cluster, self._tls, self.submit)
+
+    def _on_report(self, name: str, report: Report) -> None:
+        if not report.map_version:
+            return
+        if report.map_version > self.shard_map.version and (self._fetching is None or self._fetching.done()):
+            self._fetching = asyncio.create_task(self._fetch_map())
+        if self.shard_map.version and self.layout.nodes != {each.name: each.address for each in self._links.members}:
+            self._follow(self.shard_map)
+
+    async def _fetch_map(self) -> None:
+        """Read the map from the replica of shard 0 that reports the latest. That needs no leader."""
+        while reports := self.reports():
+            name = max(reports, key=lambda name: reports[name].map_version)
+            link = self._links.of(name)
+            if reports[name].map_version <= self.shard_map.version or link is None or link.connection is None:
+                return
+            try:
+                request = partial(LocalReadRequest, query=GetShardMap())
+                response = await self._request(request, SIDE_TIMEOUT_MS, link.connection)
+            except ClusterError:
+                return  # the next report starts another attempt
+            if not (isinstance(response, LocalReadResponse) and isinstance(response.outcome, CurrentShardMap)):
+                return
+            self.adopt(response.outcome.shard_map)
+
+    # --- operations ---------------------------------------------------------------------------------------------------
+
+    def submit_to(
+        self, shard: int, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
+    ) -> Awaitable[Reply[OutcomeT | Refused]]:
+        """Submit an operation to one shard, whatever its names. See `ClusterClient.submit`."""
+        return ClusterClient.submit(self.client_of(shard), operation, block, timeout_ms=timeout_ms)
+
+    async def submit(
+        self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
+    ) -> Reply[OutcomeT | Refused]:
+        """Submit an operation to the shard of its names, or to shard 0 if it has none. See `ClusterClient.submit`."""
+        began_s, version = time.monotonic(), self.layout.shard_map.version
+        if self.data_shards:
+            reply = await self._route(operation, block, timeout_ms)
+        else:
+            reply = await ClusterClient.submit(self, operation, block, timeout_ms=timeout_ms)
+        if type(reply.outcome) is Refused and reply.outcome.code == MOVED:
+            return await self._reroute(operation, block, timeout_ms, began_s, version)
+        return reply
+
+    async def _reroute(
+        self, operation: Operation, block: bytes, timeout_ms: int, began_s: float, version: int
+    ) -> Reply[Any]:
+        """Hold an operation until its names have a shard again. A long poll keeps its original deadline."""
+        deadline_s, delay_s = time.monotonic() + timeout_ms / 1000, RETRY_S[0]
+        while True:
+            await self.wait_for_map(version, delay_s)
+            now_s, version, delay_s = time.monotonic(), self.shard_map.version, min(2 * delay_s, RETRY_S[1])
+            if now_s >= deadline_s:
+                raise ClusterError("not_done", STILL_MOVING)
+            remaining = _with_less_wait(operation, round(1000 * (now_s - began_s)))
+            reply = await self._route(remaining, block, round(1000 * (deadline_s - now_s)))
+            if not _is_moved(reply.outcome):
+                return reply
+            deadline_s += time.monotonic() - now_s if remaining is not operation else 0.0
+
+    def _route(self, operation: Operation, block: bytes, timeout_ms: int) -> Awaitable[Reply[Any]]:
+        if not self.data_shards:
+            return self.submit_to(0, operation, block, timeout_ms=timeout_ms)
+        if is_gathered(operation):
+            return self._gather(operation, timeout_ms)
+        names = names_of(operation)
+        if not names:
+            return self._submit_unnamed(operation, block, timeout_ms)
+        shard = self.routes.shard_of(names[0])
+        if len(names) > 1 and any(self.routes.shard_of(name) != shard for name in names):
+            return self._refuse_different_shards(names, timeout_ms)
+        self._raise_if_removed()
+        return self.data_shards[shard].submit(operation, block, timeout_ms=timeout_ms)
+
+    async def _refuse_different_shards(self, names: Sequence[str], timeout_ms: int) -> Reply[Any]:
+        try:
+            await self.read_map(timeout_ms=timeout_ms)  # an assignment may have brought the names together
+        except ClusterError as error:
+            raise ClusterError("not_done", error.detail) from error
+        shard_of = self.routes.shard_of
+        other = next((name for name in names if shard_of(name) != shard_of(names[0])), None)
+        if other is None:
+            return _MOVED
+        detail = f"{names[0]} is in shard {shard_of(names[0])}, and {other} is in shard {shard_of(other)}"
+        return Reply(Refused(DIFFERENT_SHARDS, detail=detail, queue=other), NO_BLOCK)
+
+    async def _submit_unnamed(self, operation: Operation, block: bytes, timeout_ms: int) -> Reply[Any]:
+        """Submit an operation to shard 0, and pass its effect on to the data shards if they need it."""
+        inner = operation.operation if type(operation) is Keyed else operation
+        if type(inner) is ResumeCluster:  # shard 0 comes last, so that it shows the pause for as long as any remains
+            await all_of(self.submit_to(shard, inner, timeout_ms=timeout_ms) for shard in self.data_shards)
+        reply = await self.submit_to(0, operation, block, timeout_ms=timeout_ms)
+        if type(reply.outcome) is Refused:
+            return reply
+        if isinstance(inner, PutQuota | DeleteQuota):
+            await QuotaCopier(self.ask_optional).copy(list(self.data_shards))
+        elif isinstance(inner, PutRegistration | DeleteRegistration):
+            await all_of(self.ask_optional(shard, inner) for shard in self.data_shards)
+        return reply
+
+    async def ask_optional(self, shard: int, operation: Operation) -> Outcome | None:
+        """Submit an operation to one shard, and return its outcome, or None if the shard is unavailable."""
+        with suppress(ClusterError):
+            return (await self.submit_to(shard, operation, timeout_ms=SIDE_TIMEOUT_MS)).outcome
+        return None
+
+    async def _gather(self, query: Operation, timeout_ms: int) -> Reply[Any]:
+        async def ask(shard: int, part: Operation) -> Outcome:
+            return _unless_refused((await self.submit_to(shard, part, timeout_ms=timeout_ms)).outcome)
+
+        return Reply(await self._merge(query, ask, self.ask_optional), NO_BLOCK)
+
+    async def _merge(
+        self,
+        query: Operation,
+        ask: Callable[[int, Operation], Awaitable[Outcome | None]],
+        ask_optional: Callable[[int, Operation], Awaitable[Outcome | None]],
+    ) -> Outcome:
+        gathering = Gathering(sorted(self.data_shards), len(self.shard_map.steps), self.routes, ask, ask_optional)
+        try:
+            return await gathering.answer(query)
+        except RefusedError as error:
+            return error.refusal
+
+    # --- local reads --------------------------------------------------------------------------------------------------
+
+    async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
+        """Answer a query from this node's replica of its shard, or else from another replica, however stale.
+
+        Lists leave out the shards that cannot be reached. Raises `ClusterError`.
+        """
+        deadline_s = time.monotonic() + timeout_ms / 1000
+        while True:
+            version = self.shard_map.version
+            response = await self._read_local(query, timeout_ms)
+            if not _is_moved(response.outcome):
+                return cast("LocalReadResponse[OutcomeT | Refused]", response)
+            if time.monotonic() >= deadline_s:
+                raise ClusterError("not_done", STILL_MOVING)
+            await self.wait_for_map(version, RETRY_S[0])
+
+    async def _read_local(self, query: Operation, timeout_ms: int) -> LocalReadResponse[Any]:
+        if not (self.data_shards and is_gathered(query)):
+            names = names_of(query) if self.data_shards else ()
+            client = self.client_of(self.routes.shard_of(names[0]) if names else 0)
+            return await ClusterClient.read_local(client, query, timeout_ms=timeout_ms)
+        responses: list[LocalReadResponse[Any]] = []
+
+        async def ask(shard: int, part: Operation) -> Outcome | None:
+            limit_ms = min(timeout_ms, SIDE_TIMEOUT_MS) if shard else timeout_ms
+            try:
+                response = await ClusterClient.read_local(self.client_of(shard), part, timeout_ms=limit_ms)
+            except ClusterError:
+                if not shard:
+                    raise
+                return None
+            responses.append(response)
+            return _unless_refused(response.outcome)
+
+        async def ask_optional(shard: int, part: Operation) -> Outcome | None:
+            with suppress(RefusedError):
+                return await ask(shard, part)
+            return None
+
+        outcome = await self._merge(query, ask, ask_optional)
+        stalenesses_ms = [each.staleness_ms for each in responses if each.staleness_ms is not None]
+        staleness_ms = max(stalenesses_ms) if responses and len(stalenesses_ms) == len(responses) else None
+        return LocalReadResponse(0, outcome, b"", sum(each.applied_index for each in responses), staleness_ms)
+
+    # --- status -------------------------------------------------------------------------------------------------------
+
+    def _read_status(self) -> Status:
+        status = super()._read_status()
+        others = [self.data_shards[shard].shard_status() for shard in sorted(self.data_shards)]
+        return replace(status, shards=[*status.shards, *others]) if others else status
+
+    def _find_problems(self, status: Status) -> list[Finding]:
+        replicas = {shard: client.replica_statuses() for shard, client in self.data_shards.items()}
+        return [*super()._find_problems(status), *find_shard_problems(status, self.shard_map, replicas)]
+
+
+def _is_moved(outcome: Outcome) -> bool:
+    return type(outcome) is Refused and outcome.code == MOVED
+
+
+def _unless_refused(outcome: Outcome) -> Outcome:
+    if type(outcome) is Refused:
+        raise RefusedError(outcome)
+    return outcome
+
+
+def _with_less_wait(operation: Operation, waited_ms: int) -> Operation:
+    """Return a long poll with the rest of its wait, and any other operation unchanged."""
+    if type(operation) is Keyed:
+        inner = _with_less_wait(operation.operation, waited_ms)
+        return operation if inner is operation.operation else replace(operation, operation=inner)
+    if isinstance(operation, Receive | AwaitCompletion) and operation.wait_ms:
+        # A negative wait stands for the queue's default, which starts again.
+        return replace(operation, wait_ms=max(0, operation.wait_ms - waited_ms) if operation.wait_ms > 0 else -1)
+    return operation

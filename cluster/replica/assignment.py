@@ -1,0 +1,123 @@
+"""Tells a shard process which replica it runs, with which peers, and keeps the node's layout file up to date."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable, Collection
+from math import inf
+from pathlib import Path
+
+import structlog
+
+from trimaran.cluster.raft.names import change_of, shard_of
+from trimaran.cluster.replica.founding import is_fence_of, prepare_store
+from trimaran.cluster.replica.layout import FILE, Layout, read_layout, write_layout
+from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.side_files import remove_side_files
+from trimaran.cluster.shard_config import ShardConfig
+from trimaran.storage.base.disk import STORE, UnusableError
+from trimaran.storage.database.disk_store import DiskStore
+
+SEALED_POLL_S = 0.005
+"""Interval at which a copy that has reached the fence looks for the decision. Clients are waiting for it."""
+POLL_S = 0.5
+"""Interval at which any other copy does, and at which a failed write of the layout is retried."""
+
+_log = structlog.get_logger()
+
+
+class Assignment:
+    """A replica's place in the cluster. It changes once in a process's life, when a copy becomes a new shard."""
+
+    def __init__(self, config: ShardConfig) -> None:
+        """Raises `UnusableError` if the layout does not list the replica."""
+        self.name, self._directory = config.replica or config.node, Path(config.directory)
+        self._data = self._directory.parent
+        self._layout = read_layout(self._data)
+        self.shard, self.cluster, self.peers, self.listen = 0, config.cluster, config.peers, config.listen
+        self._recorded: tuple[Replica, int, int] | None = None
+        self._due_s = -inf
+        if config.replica:
+            port = self._layout.shard_map.replicas.get(self.name)
+            if port is None or config.node not in self._layout.nodes:
+                raise UnusableError(f"{self._data / FILE} does not list the replica {self.name}")
+            self.listen = f"{config.listen.rpartition(':')[0]}:{port}"
+            self._adopt(self._layout)
+
+    def _adopt(self, layout: Layout) -> None:
+        self._layout, self.cluster, self.shard = layout, layout.cluster, layout.followed_shard(self.name)
+        self.peers = layout.group(self.shard)
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether this replica is following the parent of its shard."""
+        return self.shard != shard_of(self.name)
+
+    @property
+    def is_last_entry(self) -> Callable[[bytes], bool] | None:
+        """For a copy, a predicate for the entry after which it appends no more."""
+        return is_fence_of(change_of(self.name)) if self.is_copy else None
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether this is the replica of a data shard that the node's layout no longer lists."""
+        return bool(shard_of(self.name)) and read_layout(self._data).is_retired(self.name)
+
+    def is_peer(self, name: str) -> bool:
+        """Whether a member that the log names belongs to this shard or copies it, and not to a shard it came from."""
+        return shard_of(name) >= self.shard
+
+    def gateways(self) -> Collection[str] | None:
+        """Return the nodes whose gateways may connect, or None if those are this shard's own members."""
+        return read_layout(self._data).nodes if shard_of(self.name) else None
+
+    def open_store(self, open_directory: Callable[[], DiskStore]) -> DiskStore:
+        """Open the store. That of a data shard is prepared for its role (`cluster.replica.founding`)."""
+        store = open_directory()
+        if not shard_of(self.name):
+            return store
+        try:
+            if prepare_store(store, self.name, self.cluster, self._layout.shard_map):
+                return store
+        except BaseException:
+            store.close()
+            raise
+        _log.warning("this copy did not end at the fence: deleting it, and catching up from the new shard")
+        store.close()
+        remove_side_files(self._directory)
+        shutil.rmtree(self._directory / STORE)
+        return self.open_store(open_directory)
+
+    def is_founded_now(self, is_sealed: bool) -> bool:
+        """Check whether this copy's split has been decided. If so, take on the new shard and return True."""
+        now_s = time.monotonic()
+        if not self.is_copy or (now_s < self._due_s and not is_sealed):
+            return False
+        self._due_s = now_s + POLL_S
+        layout = read_layout(self._data)
+        if shard_of(self.name) not in layout.shard_map.shards or self.name not in layout.shard_map.replicas:
+            return False
+        self._adopt(layout)
+        return True
+
+    def record_layout(self, replica: Replica) -> None:
+        """In shard 0, write the layout file if the map or the membership has changed."""
+        shard_map, memberships = replica.shard_map, replica.engine.memberships
+        if not shard_map.version or shard_of(self.name):
+            return
+        state = replica, shard_map.version, memberships.version
+        if state == self._recorded or time.monotonic() < self._due_s:
+            return
+        nodes = {name: address for name, address in memberships.latest.members.items() if not shard_of(name)}
+        layout = Layout(memberships.latest.cluster, nodes, shard_map)
+        # A replica that replays its log passes through old maps, which must not bring back retired replicas.
+        if layout != self._layout and shard_map.version >= self._layout.shard_map.version:
+            try:
+                write_layout(self._data, layout)
+            except OSError as error:
+                _log.error(f"cannot write {FILE}", cause=error.strerror, remedy="free up disk space")
+                self._due_s = time.monotonic() + POLL_S
+                return
+            self._layout = layout
+        self._recorded = state

@@ -1,0 +1,85 @@
+"""How the store of a data shard's replica starts: empty, or as a copy of the parent shard.
+
+During a split, each replica of the new shard follows the parent as a learner, and appends nothing after the entry with
+the fence. Once the map records that they all hold that entry, each appends the same two entries by itself:
+
+    fence + 1   the new shard's membership
+    fence + 2   `EndSplit`, which makes the state that of the new shard
+
+Both have the term after that of the fence. Identical logs are a valid Raft state, so an ordinary election follows. The
+replicas never talk to the parent again, because their hello names another shard.
+
+An empty store starts as lost (`cluster.raft.trust`). A data shard is only ever founded by a split, so replicas that
+have all lost their disks wait for an operator instead of starting an empty shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from trimaran.cluster.raft.enrollment import ADOPTED_META, REMOVED_META, stored_data_id
+from trimaran.cluster.raft.journal import Journal
+from trimaran.cluster.raft.membership import Membership, encode_membership
+from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.raft.trust import mark_initialized, mark_lost
+from trimaran.storage.base.protocols import Store
+from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry, encode_entry, encode_item
+from trimaran.storage.operations.shards.operations import EndSplit, Fence
+from trimaran.storage.records.shards import ShardMap
+
+_COPY_META = "copy"
+"""Meta key whose value is non-empty while the store follows the parent shard."""
+_CACHE_BYTES = 1024 * 1024
+
+
+def is_fence_of(change: int) -> Callable[[bytes], bool]:
+    """Return a predicate for whether a log entry holds the fence of `change`."""
+    fence = Fence(change)
+    return lambda payload: (
+        payload[0] == ENTRY_KIND and any(item.operation == fence for item in decode_entry(payload)[1])
+    )
+
+
+def prepare_store(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
+    """Bring the store of the replica `name` into line with the map. Call this whenever the store is opened.
+
+    Return False if the store is a copy of the parent that the new shard cannot use. It must then be deleted.
+    """
+    is_founded = shard_of(name) in shard_map.shards
+    if is_founded and store.meta(_COPY_META):
+        return _found(store, name, cluster, shard_map)
+    store.begin()
+    if store.meta(ADOPTED_META) is None:
+        store.set_meta(ADOPTED_META, cluster.encode())
+        mark_lost(store)
+    if not is_founded:
+        store.set_meta(_COPY_META, b"1")
+    store.commit(store.committed_index)
+    return True
+
+
+def _found(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
+    shard = shard_of(name)
+    founding = shard_map.shards[shard].founding
+    # Another store under this name may already have voted in the new shard, and this one would not remember that.
+    if founding is None or founding.stores.get(name) != stored_data_id(store):
+        return False
+    if store.last_index != founding.index or store.has_lost_data:
+        return False
+    store.begin()
+    journal = Journal(store, _CACHE_BYTES)
+    term = journal.last_term + 1
+    end = EndSplit(founding.change, shard, shard_map.steps[: founding.steps])
+    journal.append(founding.index + 1, term, encode_membership(Membership(cluster, _addresses(founding.addresses))))
+    journal.append(founding.index + 2, term, encode_entry(0, [encode_item(0, 0, end)]))
+    journal.set_hard_state(max(term, journal.hard_state()[0]), None)
+    mark_initialized(store)
+    store.set_meta(REMOVED_META, b"")  # the parent may have removed its learners already
+    store.set_meta(_COPY_META, b"")
+    store.commit(founding.index)
+    return True
+
+
+def _addresses(addresses: Mapping[str, str]) -> dict[str, str]:
+    """Sort the addresses, because every replica must encode the same bytes."""
+    return dict(sorted(addresses.items()))

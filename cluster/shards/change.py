@@ -1,0 +1,183 @@
+"""Carries out one change of the shards: a split, an assignment or a move. docs/internals/shards.md has the argument.
+
+Each call of `advance` reads how far the change has come, and issues the next idempotent requests. What a `ChangeRunner`
+remembers only saves work, so another one can take over at any point, and two can run at the same time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.shards import tasks
+from trimaran.cluster.shards.errors import ChangeError
+from trimaran.cluster.shards.requests import TIMEOUT_MS, ask, put_map, read_names
+from trimaran.storage.operations.shards.operations import BeginSplit, CleanUpSplit, EndSplit, Fence, GetPlacement
+from trimaran.storage.records.shards import Change, Founding, ShardMap, Split
+
+POLL_S = 0.005
+"""Interval at which reports are checked while clients are waiting for the fenced names."""
+LAG_S = 1.0
+"""The new replicas must reach a recent commit index within this time before the fence. Half of it is report delay."""
+FENCE_S = 3.0
+"""How long the names stay fenced before the split is cancelled. It is well below the default request timeout."""
+UNREACHABLE_S = 120.0
+"""How long a new replica may be unreachable or out of space before the change is cancelled. That allows a reboot."""
+
+
+class ChangeRunner:
+    """Advances the change `number`."""
+
+    def __init__(self, router: ShardRouter, number: int) -> None:
+        self._router, self.number = router, number
+        self._are_names_checked = False
+        self._added: set[str] = set()
+        self._healthy_s = time.monotonic()
+
+    async def advance(self, shard_map: ShardMap) -> None:
+        """Do what is possible now. Raises `ClusterError` and `ChangeRefusedError`, after which it can be retried."""
+        change = shard_map.change
+        assert change is not None
+        if change.phase == "copying":
+            try:
+                result = await (self._copy_replica if change.task.kind == "move" else self._split)(shard_map, change)
+            except ChangeError as error:
+                result = tasks.cancelled(shard_map, str(error))
+        else:
+            await (self._end_move if change.task.kind == "move" else self._end_split)(shard_map, change)
+            result = tasks.finished(shard_map)
+        if result is not None:
+            await put_map(self._router, result)
+
+    # --- a split or an assignment -------------------------------------------------------------------------------------
+
+    async def _split(self, shard_map: ShardMap, change: Change) -> ShardMap | None:
+        """Return the map with the decision, or None if it is too early for that. Raises `ChangeError`."""
+        router, task = self._router, change.task
+        placement = (await ask(router, task.shard, GetPlacement())).placement
+        if placement.split is None:
+            begin = BeginSplit(change.number, shard_map.steps, task.patterns, task.kind == "assign")
+            placement = (await ask(router, task.shard, begin)).placement
+        split = placement.split
+        if self._is_open(split):
+            # Links from now on are recorded as conflicts, and older ones are found here.
+            if not self._are_names_checked:
+                tasks.check_names(task, await read_names(router, task.shard))
+                self._are_names_checked = True
+            await self._add_learners(change)
+            if not await self._are_learners_current(change):
+                return None
+            split = (await ask(router, task.shard, Fence(change.number))).placement.split
+        if split is None or split.change != self.number:
+            return None  # this change has ended, and `shard_map` is outdated
+        if split.conflict:
+            raise tasks.conflict_error(split.conflict)
+        if task.kind == "assign":
+            return tasks.decided(shard_map)
+        return tasks.decided(shard_map, await self._await_fence(shard_map, change, split.fence_index))
+
+    def _is_open(self, split: Split | None) -> bool:
+        return split is not None and split.change == self.number and not (split.conflict or split.fence_index)
+
+    async def _are_learners_current(self, change: Change) -> bool:
+        """Whether the new replicas keep up so well that the fence will be short."""
+        reports = self._router.client_of(change.task.shard).reports
+        index = max((report.commit_index for report in reports().values()), default=0)
+
+        def have_applied() -> bool:
+            found = [reports().get(name) for name in change.added]
+            return all(each is not None and each.trouble is None and each.applied_index >= index for each in found)
+
+        return await _within(LAG_S, have_applied, 10 * POLL_S)
+
+    async def _await_fence(self, shard_map: ShardMap, change: Change, index: int) -> Founding:
+        """Wait until every new replica durably holds the log up to the fence. Raises `ChangeError`."""
+        stores: dict[str, str] = {}
+
+        def are_sealed() -> bool:
+            for name, report in self._router.client_of(change.task.shard).reports().items():
+                if name in change.added and report.sealed is not None and report.sealed[0] == index:
+                    stores[name] = report.sealed[1]
+            return len(stores) == len(change.added)
+
+        if not await _within(FENCE_S, are_sealed, POLL_S):
+            late = ", ".join(node_of(name) for name in change.added if name not in stores)
+            detail = f"The copies on {late} did not take over within {FENCE_S:.0f} s"
+            raise ChangeError("node_unavailable", detail, "Nothing was moved. Check those nodes, and try again.")
+        return Founding(change.number, index, len(shard_map.steps) + 1, stores, self._addresses(change))
+
+    async def _end_split(self, shard_map: ShardMap, change: Change) -> None:
+        router, task = self._router, change.task
+        shards = [task.target, task.shard] if change.phase == "decided" else [task.shard]
+        # The parent comes last, so it deletes nothing before the new shard has committed an entry.
+        for shard in shards:
+            await ask(router, shard, EndSplit(change.number, shard, shard_map.steps))
+        await self._remove(change, change.added)
+        for shard in shards:
+            placement = (await ask(router, shard, CleanUpSplit())).placement
+            while placement.cleanup is not None and placement.split is None:
+                placement = (await ask(router, shard, CleanUpSplit())).placement
+
+    # --- a move -------------------------------------------------------------------------------------------------------
+
+    async def _copy_replica(self, shard_map: ShardMap, change: Change) -> ShardMap | None:
+        """Add the new replica as a learner. The leader promotes it once it has caught up."""
+        await self._add_learners(change)
+        client, (name,) = self._router.client_of(change.task.shard), change.added
+        status = client.replica_statuses().get(name)
+        is_ready = status is not None and status.reachable and status.role == "voter" and status.trouble is None
+        return tasks.decided(shard_map) if is_ready else None
+
+    async def _end_move(self, shard_map: ShardMap, change: Change) -> None:
+        replicas = shard_map.shards[change.task.shard].replicas
+        old = [name for name in replicas if node_of(name) == change.task.leaving]
+        await self._remove(change, old if change.phase == "decided" else change.added)
+
+    # --- members ------------------------------------------------------------------------------------------------------
+
+    def _addresses(self, change: Change) -> dict[str, str]:
+        layout = self._router.layout
+        if gone := [node for node in change.task.nodes if node not in layout.nodes]:
+            raise ChangeError("node_unavailable", f"{gone[0]} is no longer a member", "Choose another node.")
+        return {name: layout.address(name, port) for name, port in change.added.items()}
+
+    async def _add_learners(self, change: Change) -> None:
+        """Add the new replicas to the shard that they copy. Raises `ChangeError` if one has been failing for long."""
+        client = self._router.client_of(change.task.shard)
+        for name, address in self._addresses(change).items():
+            if name not in self._added:
+                try:
+                    await client.change_members("add", name, address, timeout_ms=TIMEOUT_MS)
+                except ChangeRefusedError as refused:
+                    if refused.code != "name_in_use":  # that only means that its node has moved since
+                        raise
+                self._added.add(name)
+        reports, now_s = client.reports(), time.monotonic()
+        failing = [name for name in change.added if name not in reports or reports[name].shortage]
+        if not failing:
+            self._healthy_s = now_s
+        elif now_s - self._healthy_s > UNREACHABLE_S:
+            name = failing[0]
+            if name in reports:
+                raise ChangeError("no_space", f"{node_of(name)} ran out of free space", "Free up disk space there.")
+            detail = f"The new replica on {node_of(name)} cannot be reached at {self._addresses(change)[name]}"
+            remedy = "Check the node's log, and that firewalls let the other nodes reach its --shard-ports."
+            raise ChangeError("node_unavailable", detail, remedy)
+
+    async def _remove(self, change: Change, names: Iterable[str]) -> None:
+        for name in names:
+            await self._router.client_of(change.task.shard).change_members("remove", name, timeout_ms=TIMEOUT_MS)
+
+
+async def _within(timeout_s: float, condition: Callable[[], bool], poll_s: float) -> bool:
+    """Return whether `condition` becomes true within `timeout_s`."""
+    deadline_s = time.monotonic() + timeout_s
+    while not condition():
+        if time.monotonic() >= deadline_s:
+            return False
+        await asyncio.sleep(poll_s)
+    return True

@@ -1,0 +1,221 @@
+"""Turns an operator's request into a plan, checks plans, and hands them to the controller."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.shards import tasks
+from trimaran.cluster.shards.balance import Planner
+from trimaran.cluster.shards.errors import ChangeError
+from trimaran.cluster.shards.families import Family, measure_families
+from trimaran.cluster.shards.requests import TIMEOUT_MS, Names, ask, put_map, read_names
+from trimaran.storage.operations.quotas import ListQuotas
+from trimaran.storage.placement import Routes
+from trimaran.storage.records.shards import ShardMap, Task
+from trimaran.storage.roles import matcher, matches
+from trimaran.storage.work.usage import is_for_key
+
+CANCELLED = "An operator cancelled the change."
+LINKS_NOTE = (
+    "Names in different shards cannot be used together, and shards cannot be joined again. Names stay together if a "
+    "setting links them, or if a transaction has used them together since the cluster reached level 8."
+)
+
+
+class Goal(NamedTuple):
+    """What an operator asks for. `api.admin.shards.formats.GoalIn` describes the fields."""
+
+    kind: Literal["balance", "enable", "split", "assign", "move", "drain"]
+    patterns: tuple[str, ...] = ()
+    shard: int | None = None
+    target: int = 0
+    nodes: tuple[str, ...] = ()
+    leaving: str = ""
+    shards: int = 0
+    sample_s: float = 0.0
+
+
+class Effect(NamedTuple):
+    """A task, the families that it gives to another shard or node, and the bytes that each new replica copies."""
+
+    task: Task
+    families: list[Family]
+    copied_bytes: int
+
+
+class Plan(NamedTuple):
+    """Tasks that were checked against the map of `version`, and the nodes that they drain."""
+
+    version: int
+    effects: list[Effect]
+    drained: tuple[str, ...]
+    notes: list[str]
+
+
+async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
+    """Plan how to reach a goal, and change nothing. Raises `ChangeError` and `ClusterError`."""
+    shard_map = await _idle_map(router)
+    members = [node.name for node in router.status().nodes]
+    resources = await router.resources(timeout_ms=TIMEOUT_MS)
+    drained = (goal.leaving,) if goal.kind == "drain" else ()
+    usable = [node for node in members if node not in (*shard_map.drained, *drained)]
+    # Replicas can be moved while another shard is down, so that a second failure does not block the repair.
+    families = [] if goal.kind in ("move", "drain") else await measure_families(router, goal.sample_s)
+    spare_bytes = {node: resources[node].spare_bytes for node in usable if node in resources}
+    planner, notes = Planner(shard_map, spare_bytes, families), list[str]()
+    match goal.kind:
+        case "balance":
+            if (down := [node for node in usable if node not in resources]) or not usable:
+                detail = f"{', '.join(down)} did not respond" if down else "All nodes are drained"
+                raise ChangeError(
+                    "node_unavailable", detail, "Start every node, or drain and remove those that are gone."
+                )
+            notes += _balance(planner, goal.shards)
+        case "enable":
+            planner.enable(goal.nodes)
+        case "split" | "assign":
+            planner.enable()
+            shard = _source(planner.shard_map, goal, families)
+            if goal.kind == "assign":
+                planner.add(Task("assign", shard, goal.target, goal.patterns))
+            else:
+                target = tasks.next_shard(planner.shard_map)
+                planner.add(Task("split", shard, target, goal.patterns, goal.nodes or planner.emptiest()))
+        case "move":
+            shard = goal.shard or 0
+            holders = tasks.nodes_of(shard_map, shard) if shard in shard_map.shards else []
+            task = Task("move", shard, nodes=goal.nodes or planner.emptiest(1, but=holders), leaving=goal.leaving)
+            tasks.check_task(shard_map, task, members)
+            planner.add(task)
+        case "drain":
+            if goal.leaving not in members:
+                raise ChangeError(
+                    "invalid", f"{goal.leaving} is not a member", "See the members with: trimaran cluster."
+                )
+            planner.drain(goal.leaving)
+    sizes = await check_plan(router, shard_map, planner.tasks)
+    effects = _effects(shard_map, planner.tasks, families, sizes)
+    if any(task.kind == "split" and task.shard for task in planner.tasks):
+        notes += [LINKS_NOTE, *await _quota_notes(router, shard_map, planner.shard_map, families)]
+    return Plan(shard_map.version, effects, drained, notes)
+
+
+def _balance(planner: Planner, shards: int) -> list[str]:
+    """Plan the balancing, and return notes on what it cannot achieve."""
+    wanted = shards or planner.default_shards()
+    planner.balance(wanted)
+    planned = max(1, len(planner.shard_map.shards))
+    if planned < wanted:
+        return [
+            f"The nodes have room for {wanted} shards, but the queues form too few families for more than {planned}. "
+            "Spread the work over several queues that are not used together, and balance again."
+        ]
+    if planned > wanted:
+        return [f"The cluster keeps its {planned} shards, because shards cannot be joined."]
+    if planned == 1 and not shards:
+        return ["One shard suits these nodes. To scale out, add nodes, or ask for more shards to use more cores."]
+    return []
+
+
+def _source(shard_map: ShardMap, goal: Goal, families: Sequence[Family]) -> int:
+    """Return the shard that gives up the goal's names: the one that has them now, or would get them."""
+    if goal.shard is not None:
+        return goal.shard
+    routes, is_match = Routes(shard_map.steps), matcher(goal.patterns)
+    names = [name for family in families for name in family.names if is_match(name)]
+    shards = sorted({routes.shard_of(name) for name in names or (each.replace("*", "") for each in goal.patterns)})
+    if len(shards) > 1:
+        detail = f"These names are in the shards {', '.join(map(str, shards))}"
+        raise ChangeError("invalid", detail, "Change one shard at a time, and name it.")
+    return shards[0] if shards else 1
+
+
+def _effects(
+    shard_map: ShardMap, planned: Sequence[Task], families: Sequence[Family], sizes: list[int]
+) -> list[Effect]:
+    effects = []
+    for task, size in zip(planned, sizes, strict=True):
+        before, shard_map = Routes(shard_map.steps), tasks.after(shard_map, [task])
+        is_match = matcher(task.patterns)
+        moved = [each for each in families if before.shard_of(each.names[0]) == task.shard and is_match(each.names[0])]
+        effects.append(Effect(task, moved, size))
+    return effects
+
+
+async def _quota_notes(router: ShardRouter, before: ShardMap, after: ShardMap, families: Sequence[Family]) -> list[str]:
+    names, spread = [name for family in families for name in family.names], []
+    old, new = Routes(before.steps), Routes(after.steps)
+    for quota in (await ask(router, 0, ListQuotas())).quotas:
+        covered = [name for name in names if is_for_key(quota.pattern) or matches(quota.pattern, name)]
+        if len(set(map(new.shard_of, covered))) > len(set(map(old.shard_of, covered))):
+            spread.append(quota.pattern)
+    note = f"These quotas may span shards, and can then be exceeded by about a second of use: {', '.join(spread)}."
+    return [note] if spread else []
+
+
+async def check_plan(router: ShardRouter, shard_map: ShardMap, planned: Sequence[Task]) -> list[int]:
+    """Check tasks as the controller will, and return the bytes that each copies. Raises `ChangeError`, `ClusterError`.
+
+    A shard that does not exist yet is assumed to be as large as its parent. The controller checks each task again
+    before it begins, when the earlier ones have used up and freed space.
+    """
+    nodes = {node.name: node.address for node in router.status().nodes}
+    resources = await router.resources(timeout_ms=TIMEOUT_MS)
+    origins = {shard: shard for shard in (0, *shard_map.shards)}
+    sizes, names, copied = dict[int, int](), dict[int, Names](), list[int]()
+    for task in planned:
+        tasks.check_task(shard_map, task, nodes)
+        origin = origins[task.shard]
+        if origin not in sizes:
+            sizes[origin] = await tasks.shard_bytes(router, origin)
+        tasks.check_space(task, sizes[origin], resources)
+        tasks.check_ports(shard_map, task, resources)
+        if task.kind != "move":
+            if origin not in names:
+                names[origin] = await read_names(router, origin)
+            tasks.check_names(task, _names_in(task.shard, names[origin], Routes(shard_map.steps)))
+            origins.setdefault(task.target, origin)
+        copied.append(sizes[origin] if task.nodes else 0)
+        shard_map = tasks.after(shard_map, [task])
+    return copied
+
+
+def _names_in(shard: int, names: Names, routes: Routes) -> Names:
+    resources = [each for each in names.resources if routes.shard_of(each.name) == shard]
+    return Names(resources, [link for link in names.links if routes.shard_of(link[0]) == shard])
+
+
+async def _idle_map(router: ShardRouter) -> ShardMap:
+    shard_map = await router.read_map(timeout_ms=TIMEOUT_MS)
+    if shard_map.is_busy:
+        remedy = "Wait for it with: trimaran shards wait. Or stop it with: trimaran shards cancel."
+        raise ChangeError("busy", "Another change of the shards is in progress", remedy)
+    return shard_map
+
+
+async def start_plan(router: ShardRouter, version: int, planned: Sequence[Task], drained: Sequence[str]) -> None:
+    """Hand a plan to the controller. Repeating the call is harmless. Raises `ChangeError` and `ClusterError`."""
+    current = await router.read_map(timeout_ms=TIMEOUT_MS)
+    remaining = [*([current.change.task] if current.change is not None else []), *current.planned]
+    if current.version > version and remaining and list(planned[-len(remaining) :]) == remaining:
+        return
+    shard_map = await _idle_map(router)
+    if shard_map.version == version:
+        await check_plan(router, shard_map, planned)
+        members = {node.name for node in router.status().nodes}
+        all_drained = tuple(sorted({*shard_map.drained, *drained} & members))
+        if await put_map(router, replace(shard_map, planned=tuple(planned), failure="", drained=all_drained)):
+            return
+    raise ChangeError("busy", "The shards have changed since this plan was made", "Make a new plan.")
+
+
+async def cancel_plan(router: ShardRouter) -> None:
+    """Drop the planned tasks, and undo the current one unless it has been decided. Raises `ClusterError`."""
+    shard_map = await router.read_map(timeout_ms=TIMEOUT_MS)
+    while shard_map.planned or (shard_map.change is not None and shard_map.change.phase == "copying"):
+        await put_map(router, tasks.cancelled(shard_map, CANCELLED))
+        shard_map = router.shard_map

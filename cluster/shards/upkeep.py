@@ -1,0 +1,91 @@
+"""The controller's routine work: it keeps the data shards in line with shard 0, and spreads their leaders."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.gathering import all_of
+from trimaran.cluster.client.quota_copies import QuotaCopier
+from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
+from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.raft.names import node_of
+from trimaran.storage.operations.levels import RaiseLevel
+
+UPKEEP_S = 1.0
+"""Interval of the routine work, and therefore the age of the usage that quotas count in other shards."""
+HANDOVER_S = 10.0
+"""Minimum time between two handovers. Each delays its shard's requests by a few milliseconds."""
+
+
+def choose_handover(leaders: Mapping[int, str], candidates: Mapping[int, Collection[str]]) -> tuple[int, str] | None:
+    """Return a shard, and the replica that should take over so that the nodes lead more equal numbers of shards.
+
+    Both arguments are by shard. The result reduces a difference of two or more, so handovers cannot go in a circle.
+    """
+    led = Counter(map(node_of, leaders.values()))
+    options = [
+        (led[node_of(leader)] - led[node_of(name)], shard, name)
+        for shard, leader in leaders.items()
+        for name in candidates[shard]
+    ]
+    difference, shard, name = max(options, default=(0, 0, ""))
+    return (shard, name) if difference >= 2 else None
+
+
+class Upkeep:
+    """Does the routine work while this node leads shard 0."""
+
+    def __init__(self, router: ShardRouter) -> None:
+        self._router = router
+        self._quotas = QuotaCopier(router.ask_optional)
+        self._handover_s = time.monotonic()
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        router = self._router
+        while not router.data_shards:
+            await router.wait_for_map(router.shard_map.version, None)
+        while True:
+            await asyncio.sleep(UPKEEP_S)
+            if not router.is_on_leader:
+                self._quotas = QuotaCopier(router.ask_optional)
+                continue
+            change = router.shard_map.change
+            if change is None or change.phase == "copying":  # until the cleanup ends, both shards count the same names
+                await self._quotas.copy(list(router.data_shards), router.access_index())
+            await all_of(map(self._align, list(router.data_shards)))
+            if change is None and time.monotonic() - self._handover_s >= HANDOVER_S:
+                self._spread_leaders()
+
+    async def _align(self, shard: int) -> None:
+        """Give a data shard the level of shard 0, and the addresses of nodes that have moved."""
+        router = self._router
+        client, addresses = router.data_shards[shard], router.layout.group(shard)
+        report, directory = client.leader_report(), router.leader_report()
+        if report is None or directory is None:
+            return
+        if report.level < directory.level:
+            await router.ask_optional(shard, RaiseLevel(directory.level))
+        for member in report.members:
+            if addresses.get(member.name, member.address) != member.address:
+                with suppress(ClusterError, ChangeRefusedError):
+                    await client.change_members("move", member.name, addresses[member.name], timeout_ms=SIDE_TIMEOUT_MS)
+
+    def _spread_leaders(self) -> None:
+        leaders, candidates = dict[int, str](), dict[int, list[str]]()
+        for shard, client in self._router.data_shards.items():
+            if (report := client.leader_report()) is not None:
+                leaders[shard] = report.node
+                candidates[shard] = [
+                    name
+                    for name, each in client.replica_statuses().items()
+                    if each.reachable and each.role == "voter" and each.trouble is None
+                ]
+        if (handover := choose_handover(leaders, candidates)) is not None:
+            self._handover_s = time.monotonic()
+            self._router.data_shards[handover[0]].request_handover(handover[1])

@@ -1,0 +1,145 @@
+"""Operations, queries and outcomes of shards. Only gateways and the controller submit them.
+
+The operations of a split carry the number of their change. They are idempotent, and have no effect once that change has
+ended, so a controller that was replaced can do no harm.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.queues import ListQueues
+from trimaran.storage.operations.schedules import ListSchedules
+from trimaran.storage.operations.search import FindFailingSchedules, SearchMessages
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.topics import ListTopics
+from trimaran.storage.records import Quota, Usage
+from trimaran.storage.records.shards import Placement, ShardMap, Step
+
+
+class PutShardMap(Command[Done], frozen=True, tag=operation_tag):
+    """Replace the shard map, if the new version directly follows the stored one."""
+
+    shard_map: ShardMap
+
+
+class BeginSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+    """Record that the names matching `patterns` are to leave. From now on, a link across them is a conflict."""
+
+    change: int
+    steps: tuple[Step, ...]
+    """The steps of the map before the split."""
+    patterns: tuple[str, ...]
+    is_assignment: bool = False
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return bool(self.patterns)
+
+
+class Fence(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+    """Stop serving the names that are to leave, unless there is a conflict."""
+
+    change: int
+
+
+class EndSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+    """Lift the fence, and from now on serve the names that `steps` give to `shard`.
+
+    For a cancelled split, these are the same steps as before.
+    """
+
+    change: int
+    shard: int
+    steps: tuple[Step, ...]
+
+
+class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+    """Delete the next few queues, topics and schedules that belong to another shard."""
+
+
+class CopyQuotas(Command[Done], frozen=True, tag=operation_tag):
+    """Give a data shard the quotas of shard 0, and the usage of each in all other data shards."""
+
+    version: int
+    """The index of the entry in shard 0 that last changed a quota. An older version than the stored one is ignored."""
+    quotas: list[Quota]
+    elsewhere: list[Usage]
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return len(self.quotas) == len(self.elsewhere) and self.version >= 0
+
+
+class GetShardMap(Returns["CurrentShardMap"], frozen=True, tag=operation_tag):
+    """Read the shard map from shard 0."""
+
+
+class GetPlacement(Returns["ShardPlacement"], frozen=True, tag=operation_tag):
+    """Read a shard's placement."""
+
+
+class ListNames(Returns["NamePage"], frozen=True, tag=operation_tag):
+    """List a shard's queues, topics and schedules, and the links between them. Families are computed from these."""
+
+    after: bytes = b""
+    """`NamePage.after` of the previous page."""
+
+
+Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailingSchedules
+"""The queries whose results come from all shards."""
+
+
+class ListPart(Returns[Any], frozen=True, tag=operation_tag):
+    """Answer a listing for this shard's names, unless names may have left it that the gateway still expects here."""
+
+    steps: int
+    """The number of steps in the gateway's map."""
+    query: Listing
+
+
+# --- outcomes ---------------------------------------------------------------------------------------------------------
+
+
+class CurrentShardMap(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """The shard map."""
+
+    shard_map: ShardMap
+
+
+class ShardPlacement(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """A shard's placement."""
+
+    placement: Placement
+
+
+class NameInfo(msgspec.Struct, array_like=True, frozen=True):
+    """A queue, topic or schedule. The other fields are those of a queue."""
+
+    name: str
+    kind: Literal["queue", "topic", "schedule"]
+    stored_bytes: int = 0
+    """The size of its messages, with the usual overhead for each."""
+    sent: int = 0
+    delivered: int = 0
+    is_temporary: bool = False
+    """Whether it is deleted when it is unused."""
+
+
+class NamePage(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """A page of names, and of pairs of names that must stay in one shard. A linked name need not exist yet."""
+
+    names: list[NameInfo]
+    links: list[tuple[str, str]]
+    after: bytes | None
+    """Where the next page starts; None after the last."""
+
+
+ShardOperation = PutShardMap | BeginSplit | Fence | EndSplit | CleanUpSplit | CopyQuotas
+ShardQuery = GetShardMap | GetPlacement | ListNames | ListPart
+ShardOutcome = CurrentShardMap | ShardPlacement | NamePage

@@ -1,0 +1,1 @@
+"""The rules of a sharded cluster: links between names, splits, and the copies of quotas."""
