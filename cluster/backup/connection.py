@@ -79,7 +79,8 @@ class BackupConnection(ClusterClient):
             if report.level_max >= BACKUP_LEVEL and report.has_quorum and report.trouble is None
         ]
         sources = sorted(healthy, key=lambda name: (name == leader, name != self._node, name))
-        return View(links.cluster, leader, sources, outdated, "the cluster has no leader: run trimaran doctor")
+        cause, has_shard_map = "the cluster has no leader: run trimaran doctor", any(r.map_version for r in reports)
+        return View(links.cluster, leader, sources, outdated, cause, has_shard_map)
 
     def _send(self, node: str, request: bytes) -> None:
         link = self._links.of(node)

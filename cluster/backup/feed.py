@@ -19,6 +19,7 @@ class View(NamedTuple):
     sources: list[str]
     outdated: list[str]
     cause: str = ""
+    has_shard_map: bool = False
 
 
 class Feed(Protocol):

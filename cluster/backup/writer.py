@@ -261,6 +261,8 @@ class Writer:
         return previous if leader.clock_ms - previous.full_ms < FULL_INTERVAL_MS else None
 
     def _commit(self, point: Point) -> None:
+        if self._feed.view().has_shard_map:
+            raise PermanentError("this release cannot back up a cluster with shards: no restore point was written")
         if not self._catalog.create_point(point):
             existing = self._catalog.point(point.number)
             if existing.writer != self._token:

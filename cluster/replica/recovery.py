@@ -158,6 +158,8 @@ def survivor(data: Path) -> Iterator[Survivor]:
     directories = sorted(path for path in data.glob("shard-[0-9]*") if path.is_dir())
     if not directories or any(not (path / STORE).exists() for path in directories):
         raise NotRecoverableError("it has no store, or the store of a shard is missing")
+    if any("." in path.name for path in directories) or (data / "shards.json").exists():
+        raise NotRecoverableError("this release cannot recover a cluster with shards")
     with ExitStack() as stack:
         shards = []
         for directory in directories:
