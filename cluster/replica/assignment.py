@@ -72,13 +72,17 @@ class Assignment:
         """Return the nodes whose gateways may connect, or None if those are this shard's own members."""
         return read_layout(self._data).nodes if shard_of(self.name) else None
 
+    def prepare(self, store: DiskStore) -> bool:
+        """Prepare a data shard's store for its role, or return False if it cannot be used."""
+        return prepare_store(store, self.name, self.cluster, self._layout.shard_map)
+
     def open_store(self, open_directory: Callable[[], DiskStore]) -> DiskStore:
         """Open the store. That of a data shard is prepared for its role (`cluster.replica.founding`)."""
         store = open_directory()
         if not shard_of(self.name):
             return store
         try:
-            if prepare_store(store, self.name, self.cluster, self._layout.shard_map):
+            if self.prepare(store):
                 return store
         except BaseException:
             store.close()

@@ -16,6 +16,7 @@ store has been marked as lost. On a full disk, repairs are attempted without the
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from contextlib import suppress
 from enum import Enum, auto
 from math import inf
 from pathlib import Path
@@ -447,11 +448,18 @@ class Lifecycle:
         set_aside(self._directory, keeps_log)
         self.replica = self._open()
 
-    def change_shard(self, membership: Membership) -> None:
-        """Reopen the store as a replica of the new shard that this copy was made for (`cluster.replica.founding`)."""
+    def change_shard(self, membership: Membership, found: Callable[[DiskStore], bool]) -> None:
+        """Continue as a replica of the new shard that this copy was made for (`cluster.replica.founding`).
+
+        Clients are waiting, so `found` converts the open store if it can. Otherwise `open_store` has to.
+        """
         self._configured = self._membership = membership
         self._persisted = None
         self._inbox.clear()
+        with suppress(DamageError):  # opening the store finds it again
+            if self.store is not None and self._record is None and self._pending_error is None and found(self.store):
+                self.replica = self._create_replica(membership, self.store, self.counters, None)
+                return
         self.replica = self._open()
 
     def resync(self, source: str) -> None:
