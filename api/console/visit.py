@@ -9,13 +9,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 import msgspec
 from aiohttp import web
 from aiohttp.streams import EMPTY_PAYLOAD
-from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
@@ -32,6 +31,9 @@ from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow import SPANS
 from trimaran.cluster.client.errors import ClusterError
+
+if TYPE_CHECKING:
+    from jinja2 import Environment
 
 DIRECTORY = Path(__file__).parent
 HEADERS = {
@@ -296,6 +298,8 @@ def _compile(template: str) -> None:
 
 @cache
 def _templates() -> Environment:
+    from jinja2 import Environment, FileSystemLoader, StrictUndefined  # slow to import, and only the console needs it
+
     found = Environment(
         loader=FileSystemLoader(DIRECTORY),
         autoescape=True,

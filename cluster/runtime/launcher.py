@@ -5,10 +5,17 @@ structlog imports `rich` for coloured tracebacks if it is installed, which takes
 
 from __future__ import annotations
 
+import gc
 import runpy
 import sys
 
+START_THRESHOLD = 200_000
+"""New objects that trigger a garbage collection until `configure_collector` runs. Imports create little garbage, and
+scanning their objects would add a tenth to the start-up time.
+"""
+
 if __name__ == "__main__":
+    gc.set_threshold(START_THRESHOLD)
     sys.modules["rich"] = None  # type: ignore[assignment]  # importing it now raises ImportError
     del sys.argv[0]
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

@@ -11,6 +11,14 @@ import pytest
 from trimaran.cluster.runtime import garbage_collection as collector
 
 
+@pytest.fixture(scope="module", autouse=True)
+def frozen_again() -> Iterator[None]:
+    """Restore what `tests/conftest.py` does to keep later collections short."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def as_before() -> Iterator[None]:
     thresholds = gc.get_threshold()
