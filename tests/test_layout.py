@@ -4,6 +4,7 @@ import ast
 import re
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -29,6 +30,7 @@ LINES_MAX = 800
 FILES_MAX = 25
 
 
+@cache
 def imports(path: Path) -> set[str]:
     """Return the imported modules. `from a import b` gives both `a` and `a.b`, because `b` may be a module."""
     found: set[str] = set()

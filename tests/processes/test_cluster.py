@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import pytest_asyncio
 
 from tests.chaos.load import Load, LoadProfile
 from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
@@ -244,35 +245,6 @@ async def test_node_exits_when_its_shard_process_dies(cluster: Cluster) -> None:
     assert await asyncio.to_thread(node.process.wait, 10) != 0
 
 
-@pytest.mark.parametrize(
-    ("changed", "words"),
-    [
-        ({"--node": "n2", "--raft": "RAFT-OF-n2"}, "holds the data of node n1"),
-        ({"--peers": "n1=RAFT-OF-n1,n8=127.0.0.1:2,n9=127.0.0.1:3"}, "belongs to a cluster of n1, n2, n3"),
-        ({"--http": "HTTP-OF-n2"}, "cannot listen"),
-    ],
-)
-async def test_startup_fails_with_another_nodes_data_peers_or_port(
-    cluster: Cluster, changed: dict[str, str], words: str
-) -> None:
-    cluster.nodes["n1"].kill()
-    argv = list(cluster.nodes["n1"].argv)
-    for flag, value in changed.items():
-        for name, node in cluster.nodes.items():
-            for known in ("--raft", "--http"):
-                value = value.replace(f"{known[2:].upper()}-OF-{name}", node.argv[node.argv.index(known) + 1])
-        argv[argv.index(flag) + 1] = value
-    process = await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.PIPE)
-    try:
-        async with asyncio.timeout(20):
-            _, errors = await process.communicate()
-    finally:
-        if process.returncode is None:
-            process.kill()
-    assert process.returncode != 0
-    assert words in errors.decode()
-
-
 async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
     for _ in range(5):
         await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
@@ -313,3 +285,40 @@ async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
             assert found[f'trimaran_process_resident_bytes{{process="{process}"}}'] > 2**20
     sent = 'trimaran_http_requests_total{gateway="gateway-0",route="POST /v1/queues/{queue}/messages",status="201"}'
     assert (await told("n1"))[sent] == 5
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def without_n1(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    """A cluster whose node n1 has run and was killed. Failed starts of n1 leave it as it is."""
+    async with Cluster(tmp_path_factory.mktemp("without_n1")) as cluster:
+        await cluster.ok("n1", "PUT", "/v1/queues/q", {})
+        cluster.nodes["n1"].kill()
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    ("changed", "words"),
+    [
+        ({"--node": "n2", "--raft": "RAFT-OF-n2"}, "holds the data of node n1"),
+        ({"--peers": "n1=RAFT-OF-n1,n8=127.0.0.1:2,n9=127.0.0.1:3"}, "belongs to a cluster of n1, n2, n3"),
+        ({"--http": "HTTP-OF-n2"}, "cannot listen"),
+    ],
+)
+async def test_startup_fails_with_another_nodes_data_peers_or_port(
+    without_n1: Cluster, changed: dict[str, str], words: str
+) -> None:
+    argv = list(without_n1.nodes["n1"].argv)
+    for flag, value in changed.items():
+        for name, node in without_n1.nodes.items():
+            for known in ("--raft", "--http"):
+                value = value.replace(f"{known[2:].upper()}-OF-{name}", node.argv[node.argv.index(known) + 1])
+        argv[argv.index(flag) + 1] = value
+    process = await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.PIPE)
+    try:
+        async with asyncio.timeout(20):
+            _, errors = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+    assert process.returncode != 0
+    assert words in errors.decode()
