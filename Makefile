@@ -98,6 +98,9 @@ bench-sizes: $(VENV)/ready
 bench-backup: $(VENV)/ready
 	$(BIN)/python -m benchmarks.backup $(BACKUP)
 
+bench-scale: $(VENV)/ready
+	$(BIN)/python -m benchmarks.scale $(SCALE)
+
 bench-versus: $(VENV)/ready
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
 

@@ -1,0 +1,1 @@
+"""Measures how throughput and storage grow with the number of nodes."""
