@@ -441,6 +441,7 @@ class Replica:
             self._upgrades.reload()
         if result.is_placement_changed:
             self.shard_map = read_shard_map(self._store)
+            self._store.request_compaction()  # a split leaves a part of every file dead, and is meant to free space
         if self._leadership is not None:
             self._leadership.applied(index, term, result)
 

@@ -323,6 +323,9 @@ class Store(State, Protocol):
         Entries up to `committed_index` are known to be committed. On `StorageFailure` the process must exit.
         """
 
+    def request_compaction(self) -> None:
+        """Release the space of deleted messages soon, even from files that are still mostly live."""
+
     def request_checkpoint(self) -> None:
         """Make the next commit write a checkpoint of the state as it is at that commit."""
 

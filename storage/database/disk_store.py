@@ -345,6 +345,10 @@ class DiskStore:
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
+    def request_compaction(self) -> None:
+        """Release the space of deleted messages soon, even from files that are still mostly live."""
+        self._space.housekeeping.compact_thoroughly()
+
     def request_checkpoint(self) -> None:
         """Make the next commit write a checkpoint."""
         self._checkpoint_policy.due_s = 0.0

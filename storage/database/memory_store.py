@@ -298,6 +298,9 @@ class MemoryStore:
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
+    def request_compaction(self) -> None:
+        """Do nothing: this store has no files."""
+
     def request_checkpoint(self) -> None:
         """Make the next commit write a checkpoint."""
         self._checkpoint_requested = True

@@ -40,6 +40,10 @@ Fruitless sweeps then use 1 % of a core whatever the backlog, and none run while
 """
 
 
+THOROUGH_S = 1800.0
+"""How long `compact_thoroughly` lasts. Timers delete millions of messages in that time, and 100 GB can be compacted."""
+
+
 @dataclass(slots=True)
 class _Sweep:
     """Consecutive compaction runs that reclaimed nothing. `index` is the checkpoint index when the first started."""
@@ -62,6 +66,7 @@ class Housekeeping:
         self._sweep: _Sweep | None = None
         self._has_reclaimed = False
         """Whether compaction has reclaimed space since the last backoff."""
+        self._thorough_until_s = -inf
         self.compacted_bytes = 0
         """Total size of the files that compaction has written."""
 
@@ -73,6 +78,10 @@ class Housekeeping:
         self._log.drop(self._live)
         self._refill_spares()
         self._run_compaction(available_bytes)
+
+    def compact_thoroughly(self) -> None:
+        """For a while, compact the same files as when space is low, but at the usual pace."""
+        self._thorough_until_s = monotonic() + THOROUGH_S
 
     def _refill_spares(self) -> None:
         if self._filling is not None and self._filling.ready:
@@ -88,10 +97,9 @@ class Housekeeping:
             return
         used_bytes = self._log.used_bytes
         is_low_on_space = available_bytes < max(used_bytes // LOW_SPACE_DIVISOR, 2 * self._reserve_bytes)
-        if (is_low_on_space or used_bytes > COMPACTION_BYTES_MIN) and not self._is_backing_off(
-            is_low_on_space=is_low_on_space
-        ):
-            found = self._log.start_compaction(self._live, is_low_on_space=is_low_on_space)
+        is_thorough = is_low_on_space or monotonic() < self._thorough_until_s
+        if (is_thorough or used_bytes > COMPACTION_BYTES_MIN) and not self._is_backing_off(is_low_on_space=is_thorough):
+            found = self._log.start_compaction(self._live, is_low_on_space=is_thorough)
             if found is not None:
                 if self._sweep is None or self._sweep.ended_s is not None:
                     self._sweep = _Sweep(self._live.index, monotonic())

@@ -97,6 +97,17 @@ def test_compaction_speeds_up_while_it_reclaims_space(backlog: Backlog, monkeypa
     assert shares[-1] == shares[0]
 
 
+@pytest.mark.parametrize(("waited_s", "is_compacted"), [(60, True), (housekeeping.THOROUGH_S + 1, False)])
+def test_requested_compaction_shrinks_mostly_live_files_for_a_while(
+    backlog: Backlog, waited_s: float, is_compacted: bool
+) -> None:
+    before = backlog.store.file_bytes["log"]
+    backlog.store.request_compaction()
+    backlog.consume(ENTRIES[::3])
+    backlog.settle(waited_s)
+    assert (backlog.store.file_bytes["log"] < 0.85 * before) == is_compacted
+
+
 def test_compaction_backs_off_after_a_fruitless_sweep(backlog: Backlog) -> None:
     backlog.consume([])
     assert backlog.settle(1) == 0
