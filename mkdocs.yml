@@ -74,6 +74,7 @@ nav:
       - operate/monitoring.md
       - operate/console.md
       - operate/membership.md
+      - operate/scaling.md
       - operate/backup.md
       - operate/recovery.md
       - operate/upgrading.md
@@ -93,6 +94,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/replication.md
+      - internals/shards.md
       - internals/storage.md
       - internals/queue-engine.md
       - internals/backup.md
