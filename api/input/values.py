@@ -72,6 +72,16 @@ def format_size(size: int) -> str:
     return next((f"{size // each}{name}" for name, each in units.items() if size and size % each == 0), str(size))
 
 
+def approximate_size(size: int) -> str:
+    """Return a size in the largest binary unit in which it is at least 1, such as 1.5 MiB."""
+    amount, unit = float(size), "B"
+    for larger in ("KiB", "MiB", "GiB", "TiB"):
+        if amount < 1024:
+            break
+        amount, unit = amount / 1024, larger
+    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 10 else f"{amount:.1f} {unit}"
+
+
 def parse_bool(text: str) -> bool:
     """Parse true or false, yes or no, on or off, 1 or 0, in any case."""
     try:

@@ -10,6 +10,8 @@ from cyclopts import App, Parameter
 
 from trimaran.cli.backup.cluster_state import forget_backups, resume
 from trimaran.cli.resync import resync
+from trimaran.cli.shards.change import move_replicas
+from trimaran.cli.shards.command import drain
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -27,6 +29,10 @@ from trimaran.cli.upgrade import may_stop, upgrade
 POLL_S = 0.2
 PROGRESS_S = 2.0
 """Interval between progress lines."""
+VOTERS_MAX = 8
+"""Number of voters at which the cluster stops promoting learners."""
+REPLICAS = 3
+"""Replicas of a data shard. A cluster with more nodes gains capacity from shards."""
 
 Name = Annotated[str, Parameter(help="The node's name, as in its --node.")]
 Address = Annotated[str, Parameter(help="HOST:PORT at which the other nodes reach it, as in its --raft.")]
@@ -34,7 +40,7 @@ Timeout = Annotated[int, Parameter(help="Seconds to wait. The change continues a
 
 cluster = App(
     name="cluster",
-    help="""Show the cluster's status; add, move, remove, replace and upgrade nodes.
+    help="""Show the cluster's status; add, move, drain, remove, replace and upgrade nodes.
 
     ```
     trimaran cluster
@@ -44,6 +50,7 @@ cluster = App(
     ```
     """,
 )
+cluster.command(drain)
 cluster.command(may_stop)
 cluster.command(upgrade)
 cluster.command(resync)
@@ -74,11 +81,14 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         columns = ("shard", "leader", "term", "commit_index", "applied_index")
         rows = ([shard.get(column) for column in columns] for shard in shards)
         print_table(columns, rows, numbers=("shard", *columns[2:]))
+        if len(shards) > 1:
+            print_line("The roles and logs are those of shard 0. For the data shards' replicas, run: trimaran shards")
     for warning in response.get("warnings", ()):
         print_stderr(f"trimaran: {warning}")
     for shard in shards:
         if shard["leader"] is None and shard["trouble"]:
-            print_stderr(f"trimaran: {response['node']}: {shard['trouble']}")
+            about = f"shard {shard['shard']}" if shard["shard"] else response["node"]
+            print_stderr(f"trimaran: {about}: {shard['trouble']}")
     for node in nodes:
         if not node["reachable"] and node["trouble"]:
             print_stderr(f"trimaran: {node['name']} cannot be reached: {node['trouble']}")
@@ -93,7 +103,8 @@ def add(
     """Add a node, and wait until it has caught up and votes.
 
     Start the node before or after this command, with --peers listing itself and the current members. It joins as a
-    learner, and does not count towards the quorum until it has caught up.
+    learner, and does not count towards the quorum until it has caught up. At most eight nodes vote in shard 0. Further
+    nodes stay learners there, and are full members of the data shards that they get.
 
     ```
     trimaran serve --node n4 --raft 10.0.0.4:7800 --peers n1=10.0.0.1:7800,n2=…,n3=…,n4=10.0.0.4:7800 …
@@ -101,8 +112,13 @@ def add(
     ```
     """
     client = Client(url)
-    _add(client, name, address, time.monotonic() + timeout_s)
-    _done(client, json, f"{name} is a member and votes")
+    response = _add(client, name, address, time.monotonic() + timeout_s)
+    if any(node["name"] == name and node["role"] == "voter" for node in response["nodes"]):
+        _done(client, json, f"{name} is a member and votes")
+    else:
+        _done(client, json, f"{name} is a member. It stays a learner of shard 0, which has {VOTERS_MAX} voters already")
+    if len(response["nodes"]) > REPLICAS and not json:
+        print_line("Once all new nodes are added, spread the queues over them with: trimaran shards balance")
     return Exit.DONE
 
 
@@ -125,7 +141,8 @@ def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Remove a member permanently, even the leader. Its name cannot be used again.
 
     This fails if the remaining nodes would have no quorum. For example, a healthy node of three cannot be removed while
-    another is down. To swap one node for another, use replace.
+    another is down. To swap one node for another, use replace. A node with replicas of data shards must be drained
+    first.
 
     ```
     trimaran cluster remove n3
@@ -150,6 +167,8 @@ def replace(
 ) -> int:
     """Add a node, wait until it votes, and remove another. If interrupted, run it again to resume.
 
+    The new node takes over the old one's replicas of data shards.
+
     ```
     trimaran cluster replace n2 n5 10.0.0.5:7800
     ```
@@ -158,32 +177,46 @@ def replace(
     names = {node["name"] for node in client.request("GET", "/v1/cluster")["nodes"]}
     if old not in names and new not in names:
         raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
-    _add(client, new, address, time.monotonic() + timeout_s)
-    print_stderr(f"{new} votes: removing {old}")
+    response = _add(client, new, address, time.monotonic() + timeout_s)
+    if len(response["shards"]) > 1:
+        move_replicas(client, old, new)
+    print_stderr(f"{new} has caught up: removing {old}")
     client.request("DELETE", _path(old))
     _done(client, json, f"{new} has replaced {old}. {_removed(old)}")
     return Exit.DONE
 
 
-def _add(client: Client, name: str, address: str, until_s: float) -> None:
+def _add(client: Client, name: str, address: str, until_s: float) -> dict[str, Any]:
+    """Add a node, and return the cluster's status once it has joined."""
     client.request("PUT", _path(name), {"address": address})
     reported_s = time.monotonic()
+    needed_index = 0
     while True:
         try:
-            response = client.request("GET", "/v1/cluster")
+            response: dict[str, Any] = client.request("GET", "/v1/cluster")
             node = next((node for node in response["nodes"] if node["name"] == name), None)
-            if node is not None and node["role"] == "voter":
-                return
+            if node is not None:
+                # Under load, a learner may never hold the very latest entry in a report.
+                needed_index = needed_index or response["shards"][0]["commit_index"]
+                if node["role"] == "voter" or _is_permanent_learner(response, node, needed_index):
+                    return response
             state = "is not seen by every node yet" if node is None else _state(response, node)
         except Unavailable:
             state = "is a learner, but no node is responding"
         now_s = time.monotonic()
         if now_s > until_s:
-            raise Unavailable(f"{name} {state}. It becomes a voter automatically once it has caught up")
+            raise Unavailable(f"{name} {state}. It finishes joining automatically once it has caught up")
         if now_s - reported_s > PROGRESS_S:
             reported_s = now_s
             print_stderr(f"{name} {state}")
         time.sleep(POLL_S)
+
+
+def _is_permanent_learner(response: dict[str, Any], node: dict[str, Any], needed_index: int) -> bool:
+    """Whether a learner has caught up, but will not be promoted because there are enough voters."""
+    voters = sum(each["role"] == "voter" for each in response["nodes"])
+    is_ready = node["reachable"] and node["trouble"] is None and node["copy_percent"] is None
+    return bool(voters >= VOTERS_MAX and is_ready and (node["held_index"] or 0) >= needed_index)
 
 
 def _state(response: dict[str, Any], node: dict[str, Any]) -> str:

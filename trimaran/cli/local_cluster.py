@@ -15,12 +15,19 @@ import urllib.request
 from pathlib import Path
 
 from trimaran.api.access.sealing import SEAL_KEY, make
-from trimaran.cli.terminal.output import print_line, print_stderr
+from trimaran.cli.shards.local import create_shards, prefix_of
+from trimaran.cli.terminal.output import CommandError, print_line, print_stderr
 from trimaran.cluster.runtime.process import die_with_parent, python
 from trimaran.storage.base.private_files import ensure_private_folder
 
 RAFT_PORT_OFFSET = 100
 """A node's Raft port is its HTTP port plus this."""
+SHARD_PORT_OFFSET, SHARD_PORTS = 200, 10
+"""The nodes' ports for data shards follow one another from the first HTTP port plus the offset. Their default ports
+would include the other nodes' Raft ports.
+"""
+SHARDS_MAX = 8
+"""Maximum for --shards. Each shard is three more processes, and leaves the nodes a port for a move."""
 READY_S = 60.0
 """Timeout for the nodes to become ready."""
 STOP_S = 15.0
@@ -85,10 +92,13 @@ class LocalNode:
             return False
 
 
-async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = False) -> int:
-    """Run the cluster until SIGINT or SIGTERM, and return the exit code. `fresh` deletes its data first."""
+async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = False, shards: int = 0) -> int:
+    """Run the cluster until SIGINT or SIGTERM, and return the exit code. `fresh` deletes its data first.
+
+    The cluster gets at least `shards` data shards.
+    """
     # Check the ports first. Otherwise an already running cluster would answer our readiness probes.
-    port = taken_port(nodes, http_port)
+    port = taken_port(nodes, http_port, with_shards=shards > 0)
     if port is not None:
         print_stderr(
             f"trimaran: port {port} is in use: is a cluster already running? Choose other ports with --http-port"
@@ -109,7 +119,9 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
             await node.start()
         if not await wait_until_ready(cluster, stopping):
             return 0 if stopping.is_set() else 1
-        _welcome(cluster)
+        placement = await _create_shards(cluster, shards, stopping) if shards else []
+        if not stopping.is_set():
+            _welcome(cluster, placement)
         await _watch(cluster, stopping)
     finally:
         await asyncio.gather(*(node.stop() for node in cluster))
@@ -127,13 +139,26 @@ def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
     make(data / SEAL_KEY)
     # A local cluster is for experiments, in which queues are created and deleted in quick succession.
     extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses", "--auto-finish-upgrade")
-    return [LocalNode(name, data, port, peers if nodes > 1 else "", extra) for name, port in ports.items()]
+    if nodes == 1:
+        return [LocalNode("n1", data, http_port, "", extra)]
+    offered = (",".join(map(str, _shard_ports(http_port, position))) for position in range(nodes))
+    return [
+        LocalNode(name, data, port, peers, (*extra, "--shard-ports", shard_ports))
+        for (name, port), shard_ports in zip(ports.items(), offered, strict=True)
+    ]
 
 
-def taken_port(nodes: int, http_port: int) -> int | None:
+def _shard_ports(http_port: int, position: int) -> range:
+    first = http_port + SHARD_PORT_OFFSET + position * SHARD_PORTS
+    return range(first, first + SHARD_PORTS)
+
+
+def taken_port(nodes: int, http_port: int, *, with_shards: bool = False) -> int | None:
     """Return a port that the cluster needs but that is in use, or None."""
     offsets = (0, RAFT_PORT_OFFSET) if nodes > 1 else (0,)
-    needed = (http_port + offset + number for offset in offsets for number in range(nodes))
+    needed = [http_port + offset + number for offset in offsets for number in range(nodes)]
+    if with_shards:
+        needed += [port for position in range(nodes) for port in _shard_ports(http_port, position)]
     return next(filter(_is_taken, needed), None)
 
 
@@ -165,7 +190,16 @@ async def wait_until_ready(cluster: list[LocalNode], stopping: asyncio.Event) ->
     return False
 
 
-def _welcome(cluster: list[LocalNode]) -> None:
+async def _create_shards(cluster: list[LocalNode], shards: int, stopping: asyncio.Event) -> list[str]:
+    """Return a line about each shard. After a failure, the cluster keeps running, so that it can be examined."""
+    try:
+        return await asyncio.to_thread(create_shards, ",".join(node.url for node in cluster), shards, stopping.is_set)
+    except CommandError as error:
+        print_stderr(f"trimaran: --shards {shards} was not applied, and the cluster runs as it is: {error}")
+        return []
+
+
+def _welcome(cluster: list[LocalNode], placement: list[str]) -> None:
     last, urls = cluster[-1].url, ",".join(node.url for node in cluster)
     commands = shlex.quote(str(Path(sys.prefix) / "bin"))
     where = f"\n  export PATH={commands}:$PATH" if sys.prefix != sys.base_prefix else ""
@@ -173,6 +207,11 @@ def _welcome(cluster: list[LocalNode]) -> None:
     for node in cluster:
         assert node.process is not None
         print_line(f"  {node.name}  {node.url}  process group {node.process.pid}  log {node.log}")
+    for line in placement:
+        print_line(f"  {line}")
+    with_shards = "\n  trimaran shards" if placement else ""
+    if any(prefix_of(2) in line for line in placement):
+        with_shards = f"\n  trimaran queues create {prefix_of(2)}mail{with_shards}"
     print_line(f"""
 See it in a browser: {cluster[0].url}/console
 Try, from another terminal:{where}
@@ -180,7 +219,7 @@ Try, from another terminal:{where}
   trimaran queues create orders
   trimaran send orders "one sloop, two oars"
   trimaran receive orders --ack --url {last}
-  trimaran cluster
+  trimaran cluster{with_shards}
   curl -s {last}/v1/queues
   kill -9 -- -{cluster[0].process.pid if cluster[0].process else 0}      # kill a node; the commands keep working
 

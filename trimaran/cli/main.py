@@ -49,6 +49,7 @@ COMMANDS = {
         "init": ("setup.init:init", "Write the configuration and certificates of a secured cluster."),
         "serve": ("serve:serve", "Run a node."),
         "cluster": ("cluster:cluster", "Show the cluster's status; add, remove, replace and upgrade nodes."),
+        "shards": ("shards.command:shards", "Spread the queues over more nodes; show, split and move shards."),
         "certs": ("setup.certs:certs", "Create TLS certificates for nodes."),
         "doctor": ("doctor:doctor", "List problems and their remedies."),
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),

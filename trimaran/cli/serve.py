@@ -91,7 +91,8 @@ serve.__annotations__ = {p.name: p.annotation for p in _signature().parameters.v
 
 def local(
     *,
-    nodes: Annotated[int, Parameter(help="Number of nodes: 1, 3, 5 or 7.")] = 3,
+    nodes: Annotated[int, Parameter(help="Number of nodes: 1, 3, 5 or 7, or 6 for two separate shards.")] = 3,
+    shards: Annotated[int, Parameter(help="Number of data shards. Shard 2 gets the names shard2-*, and so on.")] = 0,
     data: Annotated[UserPath, Parameter(help="Directory for the nodes' data.")] = Path("trimaran-data"),
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 7700,
     fresh: Annotated[bool, Parameter(help="Delete the data of earlier runs first.")] = False,
@@ -101,14 +102,20 @@ def local(
     ```
     trimaran local
     trimaran local --nodes 1 --data /tmp/try --http-port 9000
+    trimaran local --nodes 6 --shards 2
     ```
     """
-    from trimaran.cli.local_cluster import run_local
+    from trimaran.cli.local_cluster import SHARDS_MAX, run_local
 
-    if nodes not in (1, 3, 5, 7):
+    if nodes not in (1, 3, 5, 6, 7):
         raise UsageError(
-            f"--nodes {nodes}: a cluster has 1, 3, 5 or 7 nodes, since an even number tolerates no more failures"
+            f"--nodes {nodes}: a cluster has 1, 3, 5 or 7 nodes, since an even number tolerates no more failures. "
+            "To try shards, it can also have 6"
         )
+    if not 0 <= shards <= SHARDS_MAX:
+        raise UsageError(f"--shards {shards}: choose from 1 to {SHARDS_MAX}")
+    if shards and nodes == 1:
+        raise UsageError("--shards needs at least 3 nodes: try --nodes 6 --shards 2")
     if not 1 <= http_port <= 65_000:
         raise UsageError(f"--http-port {http_port}: choose from 1 to 65000")
-    return asyncio.run(run_local(nodes, data, http_port, fresh=fresh))
+    return asyncio.run(run_local(nodes, data, http_port, fresh=fresh, shards=shards))

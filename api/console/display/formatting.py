@@ -13,6 +13,7 @@ from pathlib import Path
 
 from markupsafe import Markup
 
+from trimaran.api.input.values import approximate_size
 from trimaran.storage.settings import QueueSettings
 
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
@@ -90,12 +91,7 @@ def amount(value: float) -> str:
 
 def size(count: int) -> str:
     """Format a byte count in the largest binary unit in which it is at least 1."""
-    amount, unit = float(count), "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB"):
-        if amount < 1024:
-            break
-        amount, unit = amount / 1024, larger
-    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 10 else f"{amount:.1f} {unit}"
+    return approximate_size(count)
 
 
 def sentence(text: str) -> str:

@@ -1,0 +1,58 @@
+"""Describes the bodies of the shard routes in words, for the command line and the console.
+
+The command line imports this module, so it must not need the server's dependencies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from trimaran.storage.roles import ALL_QUEUES
+
+LIST_WIDTH = 60
+"""Characters after which a list of names is cut off."""
+OVERLAP_NOTE = "Patterns can overlap, because each change takes its names from an existing shard."
+
+
+def shorten(names: Sequence[str], width: int = LIST_WIDTH) -> str:
+    """List the first name and as many more as fit into `width`, and count the rest."""
+    used = 0
+    for shown, name in enumerate(names):
+        used += len(name) + len(", ")
+        if shown and used > width:
+            return f"{', '.join(names[:shown])} and {len(names) - shown:,} more"
+    return ", ".join(names)
+
+
+def describe_names(shard: Mapping[str, Any], shards: int, width: int = LIST_WIDTH) -> str:
+    """Describe what a `ShardOut` holds. `shards` is the number of all shards, including shard 0."""
+    if ALL_QUEUES in shard["patterns"] and shard["shard"] <= 1:
+        return "all names" if shard["shard"] == shards - 1 else "all other names"
+    return shorten(shard["patterns"], width) if shard["shard"] else "keys, quotas, shard map"
+
+
+def describe_task(task: Mapping[str, Any]) -> str:
+    """Describe a `TaskBody` as an instruction, without a full stop."""
+    shard, target, nodes = task["shard"], task["target"], ", ".join(task["nodes"])
+    if task["kind"] == "move" and task["leaving"]:
+        return f"Move the replica of shard {shard} from {task['leaving']} to {nodes}"
+    if task["kind"] == "move":
+        return f"Add a replica of shard {shard} on {nodes}"
+    if task["kind"] == "assign":
+        return f"Assign {shorten(task['patterns'])} from shard {shard} to shard {target}"
+    if shard == 0:
+        return f"Enable shards: all names go to the new shard {target} on {nodes}"
+    return f"Split shard {shard}: the new shard {target} on {nodes} takes {shorten(task['patterns'])}"
+
+
+def describe_phase(current: Mapping[str, Any]) -> str:
+    """Describe how far a `CurrentTask` has come."""
+    if current["phase"] != "copying":
+        return "in effect, cleaning up" if current["phase"] == "decided" else "cancelled, being undone"
+    return f"copying, {current['percent']} %" if current["task"]["nodes"] else "checking the names"
+
+
+def core_percent(shard: Mapping[str, Any]) -> float | None:
+    """Return the CPU use of the busiest replica of a `ShardOut`, which limits the shard; None if it is unknown."""
+    return max((each["core_percent"] for each in shard["replicas"] if each["core_percent"] is not None), default=None)

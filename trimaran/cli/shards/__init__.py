@@ -1,0 +1,1 @@
+"""`trimaran shards` and `trimaran cluster drain`: show the shards, and change them."""

@@ -1,0 +1,119 @@
+"""The steps that all changing commands share: plan, show, ask, start, follow and report."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from cyclopts import Parameter
+
+from trimaran.cli.shards.display import plan_lines
+from trimaran.cli.shards.progress import CONTINUES, follow, start
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Exit,
+    Json,
+    Url,
+    print_json,
+    print_line,
+    print_stderr,
+    printable,
+)
+from trimaran.cli.terminal.prompt import Yes, confirm
+
+PLAN_PATH = "/v1/shards/plan"
+DONE = "Done. See the result with: trimaran shards"
+
+DryRun = Annotated[bool, Parameter(help="Show the plan, and change nothing.")]
+NoWait = Annotated[bool, Parameter(help="Return once the change has started.")]
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """The flags of every command that plans a change."""
+
+    dry_run: DryRun = False
+    yes: Yes = False
+    no_wait: NoWait = False
+    url: Url = DEFAULT_URL
+    json: Json = False
+
+
+DEFAULT_OPTIONS = Options()
+
+
+def change_shards(goal: dict[str, Any], options: Options, *, nothing_to_do: str, done: str = DONE) -> int:
+    """Plan `goal`, which is a body for POST /v1/shards/plan, and carry it out. Raises `CommandError`."""
+    client = Client(options.url)
+    plan = client.request("POST", PLAN_PATH, goal)
+    # With --json, standard output holds one document, but the operator must still see what they confirm.
+    say = print_stderr if options.json else print_line
+    if not plan["steps"]:
+        say(printable(f"Nothing to do: {nothing_to_do}."))
+    for line in plan_lines(plan):
+        say(line)
+    change = None
+    if options.dry_run:
+        if plan["steps"]:
+            say("This was a dry run: nothing was changed.")
+    elif plan["steps"]:
+        change = _carry_out(client, plan, options)
+    elif plan["drained"]:  # an empty node must still be marked, or the next plan could fill it
+        change = start(client, plan)
+    if options.json:
+        print_json({"plan": plan, "change": change})
+    if change is not None and plan["steps"]:
+        raise_if_failed(change)
+        say(f"Started. {CONTINUES}" if options.no_wait else printable(done))
+    return Exit.DONE
+
+
+def _carry_out(client: Client, plan: dict[str, Any], options: Options) -> dict[str, Any] | None:
+    sys.stdout.flush()  # in a pipe, the plan would otherwise appear after its progress
+    if any(step["task"]["kind"] == "split" for step in plan["steps"]):
+        confirm("A split cannot be undone.", yes=options.yes)
+    with explaining_interrupt("The plan may have started. Check with: trimaran shards."):
+        change = start(client, plan)
+    if options.no_wait:
+        return change
+    with explaining_interrupt():
+        return follow(client, len(plan["steps"]))
+
+
+@contextmanager
+def explaining_interrupt(state: str = f"The change continues. {CONTINUES}") -> Iterator[None]:
+    """Tell the operator that Ctrl-C does not reach the cluster."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        print_stderr(f"\nOnly the display has stopped. {state}")
+        raise
+
+
+def raise_if_failed(change: dict[str, Any]) -> None:
+    """Raise `CommandError` if the plan stopped before its end."""
+    if change["failure"]:
+        raise CommandError(
+            f"the plan stopped: {printable(change['failure'])}\n"
+            "Its completed steps stay in effect. See them with: trimaran shards."
+        )
+
+
+def move_replicas(client: Client, old: str, new: str) -> None:
+    """Move all replicas of data shards from one node to another, after any current plan. Raises `CommandError`."""
+    with explaining_interrupt("The current move continues. Run this command again to resume."):
+        follow(client)
+        for shard in client.request("GET", "/v1/shards")["shards"][1:]:
+            nodes = {replica["node"] for replica in shard["replicas"]}
+            if old in nodes:
+                targets = [] if new in nodes else [new]
+                goal = {"kind": "move", "shard": shard["shard"], "leaving": old, "nodes": targets}
+                raise_if_failed(start(client, client.request("POST", PLAN_PATH, goal)))
+                if change := follow(client):
+                    raise_if_failed(change)
