@@ -348,6 +348,11 @@ TIME_END_MS = 221_845_392_000_000
 date.
 """
 
+LINK_SPAN = 7
+"""Each name of an operation is linked with this many of the following ones. All pairs would be too many for a large
+transaction, and with one link for each name, deleting a queue would separate the others.
+"""
+
 REDRIVES_MAX = 20
 """Maximum redrive tasks kept for a queue, including the running one, so that users can inspect or undo recent ones."""
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from trimaran.cluster.client.gathering import all_of, total_usage
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.quotas import ListQuotas, QuotaList
 from trimaran.storage.operations.shards.operations import CopyQuotas
@@ -51,5 +52,5 @@ class QuotaCopier:
         others = [part for other, part in self._reported.items() if other != shard]
         elsewhere = [total_usage(quota.pattern, others) for quota in defined.quotas]
         copy = CopyQuotas(defined.changed_index, defined.quotas, elsewhere)
-        if copy != self._sent.get(shard) and await self._ask(shard, copy) is not None:
+        if copy != self._sent.get(shard) and type(await self._ask(shard, copy)) is Done:
             self._sent[shard] = copy

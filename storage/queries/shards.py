@@ -93,4 +93,12 @@ def _describe(state: State, key: bytes, record: bytes) -> tuple[str, NameInfo | 
     assert queue is not None, "a named queue has a record"
     size, settings = queue.bytes + queue.messages * MESSAGE_OVERHEAD_BYTES, queue.settings
     info = NameInfo(name, "queue", size, queue.counts.sent, queue.counts.delivered, settings.delete_unused_after_ms > 0)
-    return name, info, [settings.dead_letter_queue]
+    return name, info, [settings.dead_letter_queue, *_redrive_targets(state, queue.number)]
+
+
+def _redrive_targets(state: State, number: int) -> list[str]:
+    """Return the queues that a queue's running redrive task refers to. One from level 7 has stored no links."""
+    if state.first(keys.REDRIVES_DUE) is None:
+        return []
+    tasks = (records.decode_redrive(record) for _, record in state.scan(keys.redrive_prefix(number)))
+    return [name for task in tasks if task.due_ms for name in (task.to, *(each.queue for each in task.targets))]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DeadLetterInfo, Extras, Lifetime, Queue, Segment
+from trimaran.storage.rules.shards.links import link
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import activity, forwards, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
@@ -168,6 +169,7 @@ def move(
         rank_of(settings, extras.priority, work.now_ms),
         None if extras == NO_EXTRAS else extras,
     )
+    link(work, (queue.name, target.name))
     activity.touch(work, target)
     target.next_id += count
     target.bytes += sum(message_sizes(record, first, count))

@@ -49,6 +49,7 @@ from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redri
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.dead_letters import move
 from trimaran.storage.rules.messages import find_message
+from trimaran.storage.rules.shards.links import reachable_queue
 from trimaran.storage.settings import Rate
 from trimaran.storage.work import activity, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
@@ -147,7 +148,7 @@ def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
     name = destination("", segment, operation.patterns)
     if not name:
         return Refused(RETRY_FORBIDDEN)
-    target = work.queue(name)
+    target = reachable_queue(work, queue, name)
     if target is None or target.settings.fifo != queue.settings.fifo:
         return Refused(REDRIVE_TO_NOT_FOUND if target is None else REDRIVE_TO_KIND, detail=name)
     size = sum(message_sizes(chunk.record, operation.message_id - chunk.id, 1))
@@ -255,7 +256,7 @@ class _Step:
         """Move the messages that the operation lists."""
         source: Queue | None = self._queue
         if self._redrive.undoes and operation.runs:
-            source = self._work.queue(self._redrive.targets[self._redrive.target].queue)
+            source = reachable_queue(self._work, self._queue, self._redrive.targets[self._redrive.target].queue)
         if source is None:
             return
         for first, count in operation.runs:
@@ -358,7 +359,7 @@ class _Step:
         """Return the destination queue. If it is missing or of the other kind, set the task's `cause` and return
         None.
         """
-        target = self._work.queue(name)
+        target = reachable_queue(self._work, self._queue, name)
         if target is not None and target.settings.fifo == self._queue.settings.fifo:
             return target
         self._redrive.cause = REDRIVE_TO_NOT_FOUND if target is None else REDRIVE_TO_KIND

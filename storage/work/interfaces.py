@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from trimaran.storage.base.protocols import State
+from trimaran.storage.placement import Ownership
 from trimaran.storage.records import Chunk, History, Queue, Segment, Shard
 from trimaran.storage.work.segments import Tally
 
@@ -20,6 +21,7 @@ class Work(Protocol):
     index: int
     shard: Shard
     now_ms: int
+    ownership: Ownership | None
     tails: dict[int, int]
     pieces_left: int
     forgets_left: int

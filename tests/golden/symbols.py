@@ -26,6 +26,7 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.shard import digest_of
+from trimaran.storage.records import shards
 
 __all__ = [
     "LEVEL_MAX",
@@ -98,6 +99,7 @@ STORED = {
     "record: note": records.Note,
     "record: original": records.Original,
     "record: party": records.Registration,
+    "record: placement": shards.Placement,
     "record: queue": records.Queue,
     "record: quota": records.Quota,
     "record: redrive": records.Redrive,
@@ -105,6 +107,7 @@ STORED = {
     "record: schedule": records.Schedule,
     "record: session": records.Session,
     "record: shard": records.Shard,
+    "record: shard map": shards.ShardMap,
     "record: subscription": records.Subscription,
     "record: topic": records.Topic,
     "record: usage": records.Usage,

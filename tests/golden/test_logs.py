@@ -11,6 +11,7 @@ from tests.golden import logs, schema, symbols
 LEVELS = range(symbols.LEVEL_MIN, symbols.LEVEL_MAX + 1)
 NOT_FROM_RULES = {
     "damaged": "the leader refuses before it proposes, when a message that it reads fails its checksum",
+    "different_shards": "a gateway refuses before it submits, when its map has the names in several shards",
     "matching_too_long": "the leader refuses before it proposes, when routing a publish takes too many steps",
     "members_not_ready": "the leader or a gateway refuses to propose a raise of the level",
     "redrive_filter": "the leader or a query finds that a stored filter does not compile",
