@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from docs.generate.markup import fenced, inline, prose, table
+from trimaran.api.admin.shards.routes import CHANGE_REFUSALS
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.native.members import MEMBERSHIP_REFUSALS
 
@@ -28,6 +29,16 @@ _VARYING = {
     "unauthorized": ("", "", "Send a valid access key: see docs/operate/access-keys.md."),
 }
 """Summaries of statuses, titles and remedies that are computed for each request. Empty ones come from the source."""
+_SHARD_REMEDIES = {
+    "invalid": "Correct what `detail` names. `trimaran shards` shows the shards and their nodes.",
+    "busy": "Wait for the current change or cancel it, and make a new plan.",
+    "linked": "Choose patterns that match both names, or neither.",
+    "names_in_use": "Use a narrower pattern, or split the shard.",
+    "no_space": "Free up disk space, drain queues, or choose another node.",
+    "no_port": "Restart the node with more ports in `--shard-ports`.",
+    "node_unavailable": "Start the node, or choose another one.",
+}
+"""Summaries of the remedies for refused changes of the shards, which name nodes and queues in a response."""
 _EXAMPLE = """{{
   "type": "urn:trimaran:queue-not-found",
   "title": "{1}",
@@ -43,9 +54,12 @@ def blocks() -> list[str]:
         code.replace("_", "-"): (str(status), title, remedy)
         for code, (status, title, remedy) in (REFUSALS | MEMBERSHIP_REFUSALS).items()
     }
+    errors |= {slug: ("409", title, _SHARD_REMEDIES[code]) for code, (slug, title) in CHANGE_REFUSALS.items()}
     raised = dict.fromkeys(_VARYING, ("", "", "")) | dict(_raised())
     for slug, found in raised.items():
         status, title, remedy = (given or each for given, each in zip(_VARYING.get(slug, found), found, strict=True))
+        if slug in errors and not any(found):
+            continue  # it is raised with the texts of a table
         if not (status and title and remedy):
             raise ValueError(
                 f"the status, title or remedy of {slug} is not a literal: add it to _VARYING in {__file__}"

@@ -30,6 +30,29 @@ _CHANGE = {
 }
 _BACKUP = {"last_backup": "2030-01-31T08:00:00.000Z", "every_ms": 900_000, "restored_to": None, "paused": False}
 _ADDRESS, _NEW_ADDRESS = {"address": "10.0.0.4:7800"}, {"address": "10.0.0.5:7800"}
+_LOAD = {"queues": 2, "topics": 1, "schedules": 0, "stored_bytes": 5_242_880, "messages_per_s": 3900.0}
+_SPLIT = {"kind": "split", "shard": 1, "target": 2, "patterns": ["shop-*"], "nodes": ["n4", "n5", "n6"], "leaving": ""}
+_IDLE = {"version": 4, "current": None, "planned": [], "failure": None}
+_SPLITTING = {**_IDLE, "version": 6, "current": {"number": 2, "task": _SPLIT, "phase": "copying", "percent": 40}}
+_REPLICA = {"node": "n1", "role": "leader", "problem": None, "store_bytes": 209_715_200, "core_percent": 31.0}
+_SHARDS = [
+    {
+        "shard": 0,
+        "patterns": [],
+        "leader": "n1",
+        "replicas": [{**_REPLICA, "address": "10.0.0.1:7800", "core_percent": 0.5}],
+        "load": dict.fromkeys(_LOAD, 0),
+    },
+    {
+        "shard": 1,
+        "patterns": ["*"],
+        "leader": "n1",
+        "replicas": [{**_REPLICA, "address": "10.0.0.1:7801"}],
+        "load": _LOAD,
+    },
+]
+_FAMILY = {"shard": 1, "names": ["shop-dead", "shop-events", "shop-orders"], "load": _LOAD}
+_PLAN = {"version": 4, "steps": [{"task": _SPLIT, "load": _LOAD, "copied_bytes": 209_715_200}], "drained": []}
 
 OPERATOR_EXAMPLES = (
     Example("PUT /v1/quotas/shop-*", {"queues": 50}, 201, _QUOTA),
@@ -47,6 +70,20 @@ OPERATOR_EXAMPLES = (
     Example("GET /v1/cluster/backup", response=_BACKUP),
     Example("DELETE /v1/cluster/backup", status=204),
     Example("POST /v1/cluster/resume", status=204),
+    Example(
+        "GET /v1/shards?sample_ms=1000", response={"enabled": True, "shards": _SHARDS, "drained": [], "change": _IDLE}
+    ),
+    Example("GET /v1/shards/families?sample_ms=1000", response={"families": [_FAMILY]}),
+    Example("POST /v1/shards/plan", {"kind": "split", "patterns": ["shop-*"]}, response={**_PLAN, "notes": []}),
+    Example(
+        "PUT /v1/shards/change",
+        {"version": 4, "tasks": [_SPLIT]},
+        response={**_IDLE, "version": 5, "planned": [_SPLIT]},
+    ),
+    Example("GET /v1/shards/change", response=_SPLITTING),
+    Example(
+        "DELETE /v1/shards/change", response={**_IDLE, "version": 8, "failure": "An operator cancelled the change."}
+    ),
     Example("POST /v1/keys", _NEW_KEY, 201, {**_KEY, "secret": "example-secret"}),
     Example("GET /v1/keys", response={"keys": [_KEY], "silent": []}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),

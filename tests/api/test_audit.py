@@ -43,6 +43,13 @@ async def test_audit_records_changes_but_not_message_traffic() -> None:
         assert (first["address"], first["status"], first["node"]) == ("127.0.0.1", 404, "n1")
 
 
+async def test_audit_records_changes_of_the_shards_but_not_plans() -> None:
+    async with gateway() as node:
+        assert (await ask(node, "POST", "/v1/shards/plan", {"kind": "none"})).status == 400
+        assert (await ask(node, "DELETE", "/v1/shards/change")).status == 200
+        assert await changes(node) == [("", "cancel shard change", "", "")]
+
+
 async def test_audit_records_the_key_and_the_refusal_and_needs_admin() -> None:
     async with keyed_gateway() as node:
         make_key(node, ADMIN, "secret", "admin")

@@ -24,14 +24,15 @@ from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.shard import ShardProcess
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node.config import Config, load
-from trimaran.node.serve import _children, check_certificates, is_unsealed, tls_files
+from trimaran.node.serve import _children, _shard_config, check_certificates, is_unsealed, tls_files
 
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
 
 def shard(config: Config) -> ShardConfig:
     """Return the configuration of the node's shard."""
-    child, *_ = _children(config, claim_directory(config.data, config.node, config.members))
+    identity = claim_directory(config.data, config.node, config.members)
+    child, *_ = _children(config, _shard_config(config, identity, False), False, b"")
     return msgspec.json.decode(child.argv[-1], type=ShardConfig)
 
 

@@ -128,7 +128,7 @@ class PlanOut(msgspec.Struct):
     notes: Annotated[list[str], describe("Consequences and limits, one sentence or two each.")]
 
 
-class ChangeIn(RequestBody):
+class ShardTasksIn(RequestBody):
     """The tasks of a plan."""
 
     version: Annotated[int, Meta(ge=0), describe("From the plan. If the shards have changed since, nothing starts.")]
@@ -148,7 +148,7 @@ class CurrentTask(msgspec.Struct):
     percent: Annotated[int, describe("How far the slowest new replica has copied.")]
 
 
-class ChangeOut(msgspec.Struct):
+class ShardChangeOut(msgspec.Struct):
     """The progress of the latest plan. It is complete when there is no task and no failure."""
 
     version: Annotated[int, describe("The version of the shard map.")]
@@ -184,4 +184,4 @@ class ShardsOut(msgspec.Struct):
     enabled: bool
     shards: list[ShardOut]
     drained: Annotated[list[str], describe("The nodes that get no new replicas unless they are named.")]
-    change: ChangeOut
+    change: ShardChangeOut

@@ -7,19 +7,19 @@ from contextlib import contextmanager
 
 from aiohttp import web
 
-from trimaran.api.access.audit import add_details
+from trimaran.api.access.audit import CHANGE, add_details
 from trimaran.api.access.rights import Right
 from trimaran.api.admin.shards.formats import (
     SAMPLE_MS_MAX,
-    ChangeIn,
-    ChangeOut,
     FamiliesOut,
     FamilyOut,
     GoalIn,
     Load,
     PlannedTask,
     PlanOut,
+    ShardChangeOut,
     ShardsOut,
+    ShardTasksIn,
 )
 from trimaran.api.admin.shards.view import describe_change, read_shards
 from trimaran.api.http.problem import Problem, refused
@@ -69,27 +69,26 @@ def _changing(request: web.Request) -> Iterator[ShardRouter]:
         raise Problem(409, kind, title, f"{error.detail}.", remedy=error.remedy) from None
 
 
-def _sample_s(request: web.Request) -> float:
-    return integer(request, "sample_ms", 0, 0, SAMPLE_MS_MAX) / 1000
-
-
 async def get_shards(request: web.Request) -> web.Response:
     """Show each shard's names, replicas and load."""
-    return respond(request, await read_shards(router_of(request), _sample_s(request)))
+    sample_ms = integer(request, "sample_ms", 0, 0, SAMPLE_MS_MAX)
+    return respond(request, await read_shards(router_of(request), sample_ms / 1000))
 
 
 async def get_families(request: web.Request) -> web.Response:
     """List the families: the sets of names that are used together, and so stay in one shard."""
+    sample_ms = integer(request, "sample_ms", 0, 0, SAMPLE_MS_MAX)
     with _changing(request) as router:
-        families = await measure_families(router, _sample_s(request))
+        families = await measure_families(router, sample_ms / 1000)
     families.sort(key=lambda family: (-family.messages_per_s, -family.stored_bytes))
     return respond(
         request, FamiliesOut([FamilyOut(each.shard, list(each.names), Load.of([each])) for each in families])
     )
 
 
-async def plan_change(request: web.Request) -> web.Response:
+async def plan_shard_change(request: web.Request) -> web.Response:
     """Plan a change of the shards, and check that it is possible. This changes nothing."""
+    request.pop(CHANGE, None)  # a plan changes nothing, so it is not audited
     body = await read(request, GoalIn)
     patterns, nodes, sample_s = tuple(body.patterns), tuple(body.nodes), body.sample_ms / 1000
     goal = Goal(body.kind, patterns, body.shard, body.target, nodes, body.leaving, body.shards, sample_s)
@@ -99,9 +98,9 @@ async def plan_change(request: web.Request) -> web.Response:
     return respond(request, PlanOut(plan.version, steps, list(plan.drained), plan.notes))
 
 
-async def start_change(request: web.Request) -> web.Response:
+async def start_shard_change(request: web.Request) -> web.Response:
     """Start a plan. The cluster carries it out by itself, one task at a time."""
-    body = await read(request, ChangeIn)
+    body = await read(request, ShardTasksIn)
     tasks = [task.to_task() for task in body.tasks]
     with _changing(request) as router:
         await start_plan(router, body.version, tasks, body.drained)
@@ -109,14 +108,14 @@ async def start_change(request: web.Request) -> web.Response:
     return respond(request, describe_change(router))
 
 
-async def get_change(request: web.Request) -> web.Response:
+async def get_shard_change(request: web.Request) -> web.Response:
     """Show the progress of the latest plan."""
     router = router_of(request)
     await router.read_map(timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
     return respond(request, describe_change(router))
 
 
-async def cancel_change(request: web.Request) -> web.Response:
+async def cancel_shard_change(request: web.Request) -> web.Response:
     """Drop the rest of the plan, and undo the current task unless it has taken effect."""
     router = router_of(request)
     await cancel_plan(router)
@@ -132,8 +131,8 @@ _CHANGE = "/v1/shards/change"
 ROUTES = (
     Route("GET", "/v1/shards", get_shards, Right.ADMINISTER, None, {200: ShardsOut}, [_SAMPLE]),
     Route("GET", "/v1/shards/families", get_families, Right.ADMINISTER, None, {200: FamiliesOut}, [_SAMPLE]),
-    Route("POST", "/v1/shards/plan", plan_change, Right.ADMINISTER, GoalIn, {200: PlanOut}),
-    Route("GET", _CHANGE, get_change, Right.ADMINISTER, None, {200: ChangeOut}),
-    Route("PUT", _CHANGE, start_change, Right.ADMINISTER, ChangeIn, {200: ChangeOut}),
-    Route("DELETE", _CHANGE, cancel_change, Right.ADMINISTER, None, {200: ChangeOut}),
+    Route("POST", "/v1/shards/plan", plan_shard_change, Right.ADMINISTER, GoalIn, {200: PlanOut}),
+    Route("GET", _CHANGE, get_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}),
+    Route("PUT", _CHANGE, start_shard_change, Right.ADMINISTER, ShardTasksIn, {200: ShardChangeOut}),
+    Route("DELETE", _CHANGE, cancel_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}),
 )

@@ -7,7 +7,15 @@ import time
 from contextlib import suppress
 from typing import Literal
 
-from trimaran.api.admin.shards.formats import ChangeOut, CurrentTask, Load, ReplicaOut, ShardOut, ShardsOut, TaskBody
+from trimaran.api.admin.shards.formats import (
+    CurrentTask,
+    Load,
+    ReplicaOut,
+    ShardChangeOut,
+    ShardOut,
+    ShardsOut,
+    TaskBody,
+)
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
@@ -78,12 +86,14 @@ def _replica(
     )
 
 
-def describe_change(router: ShardRouter) -> ChangeOut:
+def describe_change(router: ShardRouter) -> ShardChangeOut:
     """Describe the progress of the latest plan, from the cached map and the latest reports."""
     shard_map, current = router.shard_map, None
     if (change := shard_map.change) is not None:
         current = CurrentTask(change.number, TaskBody.of(change.task), change.phase, _percent(router, change))
-    return ChangeOut(shard_map.version, current, list(map(TaskBody.of, shard_map.planned)), shard_map.failure or None)
+    return ShardChangeOut(
+        shard_map.version, current, list(map(TaskBody.of, shard_map.planned)), shard_map.failure or None
+    )
 
 
 def _percent(router: ShardRouter, change: Change) -> int:
