@@ -107,7 +107,7 @@ async def remove_member(request: web.Request) -> web.Response:
         if shards:
             status, title, remedy = MEMBERSHIP_REFUSALS["node_has_replicas"]
             detail = f"{name} has replicas of these shards: {', '.join(map(str, shards))}."
-            raise Problem(status, "node-has-replicas", title, detail, remedy=remedy.replace("NODE", name))
+            raise Problem(status, "node-has-replicas", title, detail, remedy=remedy)
     return await _change(request, "remove", name)
 
 

@@ -12,7 +12,7 @@ from trimaran.cli.backup.cluster_state import forget_backups, resume
 from trimaran.cli.resync import resync
 from trimaran.cli.shards.change import move_replicas
 from trimaran.cli.shards.command import drain
-from trimaran.cli.terminal.client import Client, Unavailable
+from trimaran.cli.terminal.client import Client, Refused, Unavailable
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
     CommandError,
@@ -149,7 +149,13 @@ def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     ```
     """
     client = Client(url)
-    client.request("DELETE", _path(name))
+    try:
+        client.request("DELETE", _path(name))
+    except Refused as refused:
+        if refused.slug != "node-has-replicas":
+            raise
+        remedy = f"Move them away first: trimaran cluster drain {name}"
+        raise Refused(refused.status, refused.problem | {"remedy": remedy}) from None
     _done(client, json, _removed(name))
     return Exit.DONE
 
