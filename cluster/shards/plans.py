@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.shards import tasks
-from trimaran.cluster.shards.balance import Planner
+from trimaran.cluster.shards.balance import REPLICAS, Planner
 from trimaran.cluster.shards.errors import ChangeError
 from trimaran.cluster.shards.families import Family, measure_families
 from trimaran.cluster.shards.requests import TIMEOUT_MS, Names, ask, put_map, read_names
@@ -80,7 +80,9 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
         case "split" | "assign":
             planner.enable()
             shard = _source(planner.shard_map, goal, families)
-            if goal.kind == "assign":
+            if _is_repeated(planner.shard_map, goal, shard):
+                notes.append(f"Shard {shard} has these names already. To change its nodes, move its replicas.")
+            elif goal.kind == "assign":
                 planner.add(Task("assign", shard, goal.target, goal.patterns))
             else:
                 target = tasks.next_shard(planner.shard_map)
@@ -99,6 +101,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
             planner.drain(goal.leaving)
     sizes = await check_plan(router, shard_map, planner.tasks)
     effects = _effects(shard_map, planner.tasks, families, sizes)
+    notes += _fragility_notes(planner.tasks)
     if any(task.kind == "split" and task.shard for task in planner.tasks):
         notes += [LINKS_NOTE, *await _quota_notes(router, shard_map, planner.shard_map, families)]
     return Plan(shard_map.version, effects, drained, notes)
@@ -130,8 +133,24 @@ def _source(shard_map: ShardMap, goal: Goal, families: Sequence[Family]) -> int:
     shards = sorted({routes.shard_of(name) for name in names or (each.replace("*", "") for each in goal.patterns)})
     if len(shards) > 1:
         detail = f"These names are in the shards {', '.join(map(str, shards))}"
-        raise ChangeError("invalid", detail, "Change one shard at a time, and name it.")
+        raise ChangeError("invalid", detail, "Change one shard at a time, and name it with --shard.")
     return shards[0] if shards else 1
+
+
+def _is_repeated(shard_map: ShardMap, goal: Goal, shard: int) -> bool:
+    """Whether an earlier change has reached the goal. Repeating a split would leave its shard empty for good."""
+    given = [set(step.patterns) for step in shard_map.steps if step.target == shard]
+    if goal.kind == "assign":
+        return shard == goal.target and set(goal.patterns) in given
+    return set(goal.patterns) in given
+
+
+def _fragility_notes(planned: Sequence[Task]) -> list[str]:
+    return [
+        f"Shard {task.target} gets fewer than {REPLICAS} replicas, so it is unavailable while one of its nodes is down."
+        for task in planned
+        if task.kind == "split" and len(task.nodes) < REPLICAS
+    ]
 
 
 def _effects(

@@ -47,7 +47,9 @@ def check_task(shard_map: ShardMap, task: Task, members: Collection[str]) -> Non
     elif not task.patterns:
         raise _invalid("No names were given")
     elif task.kind == "assign":
-        if task.target not in shard_map.shards or task.target == task.shard or task.nodes:
+        if task.target not in shard_map.shards:
+            raise _invalid(f"There is no shard {task.target} that could take the names")
+        if task.target == task.shard or task.nodes:
             raise _invalid(f"The names cannot go from shard {task.shard} to shard {task.target}")
     elif task.target != next_shard(shard_map):
         raise _invalid(f"The next shard is number {next_shard(shard_map)}, not {task.target}")

@@ -22,7 +22,8 @@ from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
 from trimaran.cluster.client.status import NodeStatus
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.cluster.shards.families import measure_shard
+from trimaran.cluster.shards.families import find_families
+from trimaran.cluster.shards.requests import Names, read_names
 from trimaran.storage.records.shards import Change
 from trimaran.storage.roles import ALL_QUEUES
 
@@ -39,16 +40,19 @@ async def read_shards(router: ShardRouter, sample_s: float) -> ShardsOut:
 
 
 async def _read_shard(router: ShardRouter, shard: int, sample_s: float) -> ShardOut:
-    client, load = router.client_of(shard), None
-    began_s = time.monotonic()
+    client, began_s = router.client_of(shard), time.monotonic()
+    first = last = await _names_if_available(router, shard)
+    # CPU use is measured between the two readings of the names, which cost much of a core with thousands of queues.
+    cpu_began_s, elapsed_s, between_s = time.monotonic(), 0.0, 0.0
     before = after = await client.resources(timeout_ms=SIDE_TIMEOUT_MS)
-    if client.leader_report() is not None:
-        with suppress(ClusterError):
-            load = Load.of(await measure_shard(router, shard, sample_s))
     if sample_s:
-        await asyncio.sleep(began_s + sample_s - time.monotonic())
+        await asyncio.sleep(sample_s)
+        elapsed_s = time.monotonic() - cpu_began_s
         after = await client.resources(timeout_ms=SIDE_TIMEOUT_MS)
-    elapsed_s, report = time.monotonic() - began_s, client.leader_report()
+        between_s = time.monotonic() - began_s
+        last = None if first is None else await _names_if_available(router, shard)
+    load = None if first is None or last is None else Load.of(find_families(shard, first, last, between_s))
+    report = client.leader_report()
     leader, statuses = report.node if report is not None else None, client.replica_statuses()
     replicas = [
         _replica(
@@ -64,6 +68,13 @@ async def _read_shard(router: ShardRouter, shard: int, sample_s: float) -> Shard
     patterns = [pattern for step in router.shard_map.steps if step.target == shard for pattern in step.patterns]
     patterns += [] if router.shard_map.shards else [ALL_QUEUES]
     return ShardOut(shard, patterns, leader and node_of(leader), replicas, load)
+
+
+async def _names_if_available(router: ShardRouter, shard: int) -> Names | None:
+    if router.client_of(shard).leader_report() is not None:
+        with suppress(ClusterError):
+            return await read_names(router, shard)
+    return None
 
 
 def _addresses(router: ShardRouter, shard: int) -> dict[str, str]:
