@@ -16,16 +16,18 @@ from pathlib import Path
 import pytest
 
 from tests.processes.nodes import eventually
-from trimaran.cli.local_cluster import RAFT_PORT_OFFSET
+from trimaran.cli.local_cluster import RAFT_PORT_OFFSET, SHARD_PORT_OFFSET, SHARD_PORTS
 from trimaran.cluster.runtime.process import python
 
 pytestmark = pytest.mark.processes
 
 
 def first_port(nodes: int) -> int:
-    """Return the first of `nodes` consecutive free ports whose corresponding Raft ports are also free."""
+    """Return the first of `nodes` consecutive free ports whose corresponding Raft and shard ports are also free."""
     for port in range(20_000, 30_000, 10):
-        if all(is_free(port + number + offset) for number in range(nodes) for offset in (0, RAFT_PORT_OFFSET)):
+        offsets = [number + offset for number in range(nodes) for offset in (0, RAFT_PORT_OFFSET)]
+        offsets += range(SHARD_PORT_OFFSET, SHARD_PORT_OFFSET + nodes * SHARD_PORTS)
+        if all(is_free(port + offset) for offset in offsets):
             return port
     raise AssertionError("no ports are free")
 
@@ -40,10 +42,10 @@ def is_free(port: int) -> bool:
 
 
 class Local:
-    def __init__(self, directory: Path, nodes: int) -> None:
+    def __init__(self, directory: Path, nodes: int, *flags: str) -> None:
         self.port, self.output = first_port(nodes), directory / "output"
         argv = python("trimaran.cli.main", "local", "--nodes", str(nodes), "--data", str(directory / "data"))
-        self.argv = [*argv, "--http-port", str(self.port)]
+        self.argv = [*argv, "--http-port", str(self.port), *flags]
         self.folder = directory / "hostile"
         self.folder.mkdir()
         for module in ("trimaran", "api", "cluster", "signal", "msgspec", "uvloop"):

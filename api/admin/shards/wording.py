@@ -56,3 +56,10 @@ def describe_phase(current: Mapping[str, Any]) -> str:
 def core_percent(shard: Mapping[str, Any]) -> float | None:
     """Return the CPU use of the busiest replica of a `ShardOut`, which limits the shard; None if it is unknown."""
     return max((each["core_percent"] for each in shard["replicas"] if each["core_percent"] is not None), default=None)
+
+
+def is_changing(current: Mapping[str, Any] | None, shard: int, node: str) -> bool:
+    """Whether a `CurrentTask` adds or removes a shard's replica on `node`, which is then expected to be unready."""
+    if current is None or (current["task"]["kind"], current["task"]["shard"]) != ("move", shard):
+        return False
+    return node in ([current["task"]["leaving"]] if current["phase"] == "decided" else current["task"]["nodes"])

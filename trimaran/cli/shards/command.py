@@ -149,7 +149,7 @@ def split(*patterns: Patterns, on: On = None, shard: Source = None, options: Opt
     ```
     """
     goal = {"kind": "split", "nodes": _nodes(on), "sample_ms": SAMPLE_MS, **_names(patterns, shard)}
-    return change_shards(goal, options, nothing_to_do="the names have their own shard already")
+    return change_shards(goal, options, nothing_to_do="this split has been made")
 
 
 @shards.command
@@ -166,7 +166,7 @@ def assign(
     ```
     """
     goal = {"kind": "assign", "target": _shard("--to", to), "sample_ms": 0, **_names(patterns, shard)}
-    return change_shards(goal, options, nothing_to_do=f"shard {to} has these names already")
+    return change_shards(goal, options, nothing_to_do="this assignment has been made")
 
 
 @shards.command

@@ -11,6 +11,7 @@ from trimaran.api.admin.shards.wording import (
     describe_names,
     describe_phase,
     describe_task,
+    is_changing,
     shorten,
 )
 from trimaran.api.input.values import approximate_size
@@ -76,15 +77,6 @@ def shard_problems(response: dict[str, Any]) -> Iterator[str]:
         for replica in shard["replicas"]:
             if replica["problem"] and not is_changing(current, shard["shard"], replica["node"]):
                 yield f"shard {shard['shard']} on {replica['node']}: {replica['problem']}"
-
-
-def is_changing(current: dict[str, Any] | None, shard: int, node: str) -> bool:
-    """Whether the current task adds or removes this replica, which is then expected to be unready."""
-    if current is None or current["task"]["kind"] != "move" or current["task"]["shard"] != shard:
-        return False
-    return bool(
-        node == current["task"]["leaving"] if current["phase"] == "decided" else node in current["task"]["nodes"]
-    )
 
 
 def print_families(families: list[dict[str, Any]], limit: int) -> None:

@@ -107,10 +107,10 @@ class _ProgressLines:
         task = describe_task(current["task"] if current else planned[0])
         state = describe_phase(current) if current else "waiting to begin"
         if task != self._task:
-            self._task, self._state, self._reported_s = task, "", now_s
+            self._task, self._state, self._reported_s = task, state if change["failure"] else "", now_s
             # A plan that has stopped has no remaining tasks from which to count.
-            position = "" if change["failure"] else f"[{self._steps - remaining + 1}/{self._steps}] "
-            print_stderr(printable(f"{position}{task}"))
+            position = f"[{state}]" if change["failure"] else f"[{self._steps - remaining + 1}/{self._steps}]"
+            print_stderr(printable(f"{position} {task}"))
         elif now_s - self._reported_s >= (REMINDER_S if state == self._state else PROGRESS_S):
             self._state, self._reported_s = state, now_s
             print_stderr(f"      {state}")
