@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.shards.bodies import MOVE, SPLIT, change, current, load, plan, replica, shard, sharded, unsharded
-from trimaran.api.admin.shards.formats import ChangeIn, GoalIn
+from trimaran.api.admin.shards.formats import GoalIn, ShardTasksIn
 from trimaran.cli import cluster
 from trimaran.cli.main import run
 from trimaran.cli.shards import change as changing
@@ -32,7 +32,7 @@ class Node:
         route = f"{method} {path.partition('?')[0]}"
         self.requests.append((route, content))
         if route in (PLAN, START):
-            msgspec.convert(content, GoalIn if route == PLAN else ChangeIn)
+            msgspec.convert(content, GoalIn if route == PLAN else ShardTasksIn)
         answers = self.answers[route]
         answer = answers.pop(0) if len(answers) > 1 else answers[0]
         if isinstance(answer, BaseException):

@@ -23,7 +23,7 @@ def current(task, phase="copying", percent=0):
 
 
 def change(current=None, planned=(), failure=None):
-    return msgspec.to_builtins(formats.ChangeOut(6, current, list(planned), failure))
+    return msgspec.to_builtins(formats.ShardChangeOut(6, current, list(planned), failure))
 
 
 def replica(node, problem=None, core_percent=None):
