@@ -17,7 +17,8 @@ from trimaran.api.access.authentication import authentication_middleware
 from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
-from trimaran.api.admin import metrics
+from trimaran.api.admin import health
+from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.aws import endpoint
 from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.console.pages import OPEN, add_console
@@ -40,6 +41,7 @@ from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
 from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.rollout import StartupGate
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
 
@@ -78,6 +80,7 @@ def application(
     app[METER] = Meter(settings.gateway)
     app[STREAMS] = Streams(app)
     app[metrics.CACHE] = metrics.Cache()
+    app[health.STARTUP] = StartupGate()
     app[PUBLIC_URL] = public = PublicUrl(settings.public_url)
     app[DESCRIPTION] = partial(_openapi, public.prefix)
     for route in SERVED:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from trimaran.api.access.rights import Right
-from trimaran.api.admin import backup, health, metrics, upgrade
+from trimaran.api.admin import backup, health, upgrade
+from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.admin.shards import routes as shards
 from trimaran.api.aws import endpoint
 from trimaran.api.native import (

@@ -19,16 +19,19 @@ from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import choice, respond
-from trimaran.api.native.submit import CLIENT
+from trimaran.api.native.submit import CLIENT, router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, sort_by_severity
+from trimaran.cluster.client.rollout import StartupGate, find_unready_replicas
 from trimaran.cluster.client.status import NodeStatus, Status
 
 IDENTIFY_TIMEOUT_S = 0.5
 """How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
 HIDDEN_WARNING = "Details need an access key: use GET /v1/cluster."
+PURPOSES = ("all", "send", "rollout", "startup")
+STARTUP = web.AppKey("startup_gate", StartupGate)
 
 
 class HealthOut(msgspec.Struct):
@@ -51,17 +54,24 @@ async def get_readiness(request: web.Request) -> web.Response:
     """Check that this node is ready to serve.
 
     A node is ready if it knows a leader, has caught up, has the cluster's seal key, and is not stopping. With ?for=send
-    it also needs free disk space; a node without that stays ready for consumers. ?verbose=1 adds the cluster's
+    it also needs free disk space; a node without that stays ready for consumers. With ?for=rollout its replicas of data
+    shards must be ready too. ?for=startup is like that until it has passed once. ?verbose=1 adds the cluster's
     problems, except those of queues. The check needs no access key, so callers on other machines see only the problem
     codes.
     """
     status = request.config_dict[CLIENT].status()
-    shards = status.shards[:1]  # a data shard's outage must not take every node out of the load balancer
+    # A data shard that is down or at its size limit must not take every node out of the load balancer.
+    shards = status.shards[:1]
     troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in shards if shard.trouble is not None]
     shortages = [f"shard {shard.shard}: {shard.shortage}" for shard in shards if shard.shortage is not None]
     troubles = troubles or await _seal_key_troubles(request)
-    if choice(request, "for", "all", "send") == "send":
+    purpose = choice(request, "for", *PURPOSES)
+    if purpose == "send":
         troubles += shortages
+    elif purpose == "rollout":
+        troubles += [each.trouble for each in find_unready_replicas(router_of(request), status.node)]
+    elif purpose == "startup" and not troubles:  # until shard 0 has caught up, the node may not know all its replicas
+        troubles += request.config_dict[STARTUP].troubles(find_unready_replicas(router_of(request), status.node))
     if request.config_dict[DRAIN].begun.is_set():
         troubles.append("this node is stopping")
     health = HealthOut("not ready" if troubles else "ready")
@@ -125,7 +135,12 @@ async def get_root(request: web.Request) -> web.Response:
 
 _PARAMETERS = [
     in_query("verbose", {"type": "string"}, "1 adds the reasons and the cluster's problems."),
-    in_query("for", {"enum": ["all", "send"]}, "send: also require disk space for more messages."),
+    in_query(
+        "for",
+        {"enum": list(PURPOSES)},
+        "send: also require disk space for more messages. rollout: also require the node's replicas of data shards. "
+        "startup: require those only until they have been ready once.",
+    ),
 ]
 ROUTES = (
     Route("GET", "/", get_root, Right.OPEN, None, {200: dict[str, Any]}),

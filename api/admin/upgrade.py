@@ -11,10 +11,11 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
-from trimaran.api.native.submit import CLIENT, submit
+from trimaran.api.native.submit import CLIENT, router_of, submit
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.network.wire import RESYNC_LEVEL
+from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
@@ -40,7 +41,8 @@ class LevelOut(msgspec.Struct):
 class ResyncIn(RequestBody):
     """The node whose state is kept."""
 
-    source: Annotated[str, describe("The name of a member.")]
+    source: Annotated[str, describe("The name of a member that has a replica of the shard.")]
+    shard: Annotated[int, describe("The shard whose replicas differ.", minimum=0)] = 0
 
 
 class ResyncOut(msgspec.Struct):
@@ -81,33 +83,44 @@ def _not_ready(status: Status, level: int) -> Problem:
 
 
 async def start_resync(request: web.Request) -> web.Response:
-    """Replace the states of all other nodes with one node's state.
+    """Replace the states of all other nodes with one node's state, in one shard.
 
     This is allowed only while the problem states-differ exists. Data that only the other states hold is lost.
     """
-    source, app = (await read(request, ResyncIn)).source, request.config_dict
-    status = app[CLIENT].status()
-    _check_resync(status, source)
+    body, router = await read(request, ResyncIn), router_of(request)
+    source, shard, status = body.source, body.shard, router.status()
+    if shard not in (shards := [each.shard for each in status.shards]):
+        raise invalid("$.shard", "there is no such shard", f"Name one of {', '.join(map(str, shards))}.")
+    status = msgspec.structs.replace(status, nodes=status.replicas_of(shard))
+    _check_resync(status, shard, source)
     nodes = [node.name for node in status.nodes if node.name != source]
-    await app[CLIENT].resync(nodes, source, timeout_ms=app[SETTINGS].request_timeout_ms)
+    replicas = {node_of(name): name for name in router.layout.group(shard) if shard and shard_of(name) == shard}
+    await router.client_of(shard).resync(
+        [replicas.get(node, node) for node in nodes],
+        replicas.get(source, source),
+        timeout_ms=request.config_dict[SETTINGS].request_timeout_ms,
+    )
     return respond(request, ResyncOut(source, nodes), 202)
 
 
-def _check_resync(status: Status, source: str) -> None:
-    """Raise `Problem` unless the other nodes need the state of `source`, and can get it."""
+def _check_resync(status: Status, shard: int, source: str) -> None:
+    """Raise `Problem` unless the others need the state of `source`, and can get it. The nodes are those of `shard`."""
     nodes = {node.name: node for node in status.nodes}
     if source not in nodes:
-        raise invalid("$.source", "there is no such member", f"Name one of {', '.join(nodes)}.")
+        cause = f"that node has no replica of shard {shard}" if shard else "there is no such member"
+        raise invalid("$.source", cause, f"Name one of {', '.join(nodes)}.")
     if status.not_ready_for(RESYNC_LEVEL):
         raise _not_ready(status, RESYNC_LEVEL)
     if not any(node.scrub is not None and node.scrub.disagreement is not None for node in status.nodes):
         detail, remedy = "No node reports states that differ without a majority.", "Compare them: trimaran scrub."
         raise Problem(409, "resync-not-needed", "No resync is needed", detail, remedy=remedy)
     scrub = nodes[source].scrub
-    if scrub is not None and source in scrub.ailing:
-        detail, remedy = f"{source} is damaged: {scrub.ailing[source]}.", "Choose another source."
+    ailing = {} if scrub is None else {node_of(name): cause for name, cause in scrub.ailing.items()}
+    if source in ailing:
+        detail, remedy = f"{source} is damaged: {ailing[source]}.", "Choose another source."
     elif sum(node.role == "voter" for node in status.nodes) < RESYNC_VOTERS_MIN:
-        detail, remedy = f"The cluster has fewer than {RESYNC_VOTERS_MIN} voters.", "Add a node: trimaran cluster add."
+        detail = f"{f'Shard {shard}' if shard else 'The cluster'} has fewer than {RESYNC_VOTERS_MIN} voters."
+        remedy = "Give the shard another replica." if shard else "Add a node: trimaran cluster add."
     else:
         return
     raise Problem(409, "resync-not-possible", "A resync is not possible", detail, remedy=remedy)

@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import asyncio
+from collections.abc import Awaitable, Mapping
+from typing import Annotated, TypeVar
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import SETTINGS, respond
-from trimaran.api.native.submit import CLIENT
+from trimaran.api.native.submit import CLIENT, router_of
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.control import ShardDigest
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.status import Status
+
+_T = TypeVar("_T")
+
+
+class ShardFailure(msgspec.Struct):
+    """A data shard that could not do its part, and why."""
+
+    shard: int
+    cause: str
 
 
 class DigestOut(msgspec.Struct):
@@ -21,12 +34,22 @@ class DigestOut(msgspec.Struct):
 
     node: str
     shards: list[ShardDigest]
+    failures: Annotated[list[ShardFailure], describe("The node's replicas that gave no digest.")] | UnsetType = UNSET
+
+
+class ShardScrubStarted(msgspec.Struct):
+    """The time at which the scrub of a data shard was requested, by that shard's clock."""
+
+    shard: int
+    asked_ms: Count
 
 
 class ScrubStartedOut(msgspec.Struct):
     """The time at which the scrub was requested."""
 
     asked_ms: Annotated[Count, describe("A node has finished when its scrub.began_ms in /v1/cluster is at least this.")]
+    shards: Annotated[list[ShardScrubStarted], describe("The same for each data shard.")] | UnsetType = UNSET
+    failures: Annotated[list[ShardFailure], describe("The data shards that are not scrubbed.")] | UnsetType = UNSET
 
 
 async def get_cluster(request: web.Request) -> web.Response:
@@ -35,17 +58,37 @@ async def get_cluster(request: web.Request) -> web.Response:
 
 
 async def get_digest(request: web.Request) -> web.Response:
-    """Get the digest of this node's replica. Replicas at the same applied index have the same digest."""
-    app = request.config_dict
-    found = await app[CLIENT].digest(timeout_ms=app[SETTINGS].request_timeout_ms)
-    return respond(request, DigestOut(app[CLIENT].status().node, [found]))
+    """Get the digests of this node's replicas. Replicas of a shard at the same applied index have the same digest."""
+    router, timeout_ms = router_of(request), request.config_dict[SETTINGS].request_timeout_ms
+    first, status = await router.digest(timeout_ms=timeout_ms), router.status()
+    own = [shard for shard in router.data_shards if any(each.name == status.node for each in status.replicas_of(shard))]
+    others, failures = await _by_shard({shard: router.client_of(shard).digest(timeout_ms=timeout_ms) for shard in own})
+    return respond(request, DigestOut(status.node, [first, *others.values()], failures or UNSET))
 
 
 async def start_scrub(request: web.Request) -> web.Response:
     """Start a scrub, which verifies all stored data and compares the nodes."""
-    app = request.config_dict
-    asked_ms = await app[CLIENT].scrub(timeout_ms=app[SETTINGS].request_timeout_ms)
-    return respond(request, ScrubStartedOut(asked_ms), 202)
+    router, timeout_ms = router_of(request), request.config_dict[SETTINGS].request_timeout_ms
+    asked_ms = await router.scrub(timeout_ms=timeout_ms)
+    scrubs = {shard: client.scrub(timeout_ms=timeout_ms) for shard, client in router.data_shards.items()}
+    started, failures = await _by_shard(scrubs)
+    shards = [ShardScrubStarted(*each) for each in started.items()]
+    return respond(request, ScrubStartedOut(asked_ms, shards or UNSET, failures or UNSET), 202)
+
+
+async def _by_shard(requests: Mapping[int, Awaitable[_T]]) -> tuple[dict[int, _T], list[ShardFailure]]:
+    """Await one request per shard. The outage of one shard does not keep the others from doing their part."""
+
+    async def attempt(shard: int) -> _T | ShardFailure:
+        try:
+            return await requests[shard]
+        except ClusterError as error:
+            return ShardFailure(shard, error.detail)
+
+    shards = sorted(requests)
+    results = dict(zip(shards, await asyncio.gather(*map(attempt, shards)), strict=True))
+    done = {shard: each for shard, each in results.items() if not isinstance(each, ShardFailure)}
+    return done, [each for each in results.values() if isinstance(each, ShardFailure)]
 
 
 ROUTES = (

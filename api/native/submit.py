@@ -30,6 +30,7 @@ from trimaran.api.http.request import (
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
@@ -206,6 +207,13 @@ async def query(
     reply = Reply(response.outcome, memoryview(response.block))
     reserve_for_reply(reservation_of(request), reply)
     return reply, headers
+
+
+def router_of(request: web.Request) -> ShardRouter:
+    """Return the gateway's router."""
+    client = request.config_dict[CLIENT]
+    assert isinstance(client, ShardRouter)
+    return client
 
 
 async def read_local(

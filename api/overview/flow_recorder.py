@@ -35,6 +35,7 @@ class FlowRecorder:
         self._totals: dict[int, tuple[int, int]] | None = None
         """The total inflow and outflow of each series at the previous sample; None if there is no valid one."""
         self._last_s = 0.0
+        self._last_wall_s = 0
 
     async def run(self) -> None:
         """Take a sample at every step, until cancelled."""
@@ -52,7 +53,7 @@ class FlowRecorder:
     async def sample(self, now_s: int, monotonic_s: float) -> None:
         """Take one sample. Raises `ClusterError`."""
         before, self._totals = self._totals, None
-        shard = self._client.status().shards[0]
+        shard, *data_shards = self._client.status().shards
         if shard.trouble or shard.shortage:
             return  # catching up would look like a burst of messages, and scarce disk space belongs to the queues
         totals: dict[int, tuple[int, int]] = {}
@@ -61,7 +62,9 @@ class FlowRecorder:
         skipped_ids = await self._skipped_ids()
         async for series, queue in self._queues(queues):
             totals[series] = came, went = _totals(queue, skipped_ids)
-            came_before, went_before = (before or {}).get(series, (0, 0))
+            # An old queue that the previous sample lacks was in a shard that could not be read.
+            has_returned = data_shards and queue.created_ms < 1000 * (self._last_wall_s - STEP_S)
+            came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (0, 0))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):
@@ -74,7 +77,7 @@ class FlowRecorder:
                         ready = oldest_s = 0
                     combined = combined[0] + came, combined[1] + went, combined[2] + ready, max(combined[3], oldest_s)
         covered_ms = max(1, round(1000 * (monotonic_s - self._last_s)))
-        self._totals, self._last_s = totals, monotonic_s
+        self._totals, self._last_s, self._last_wall_s = totals, monotonic_s, now_s
         if before is not None:
             await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: combined})
 

@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal, cast
 
 import msgspec
@@ -25,7 +26,7 @@ from trimaran.cluster.client.problems import (
     find_upgrade_notes,
 )
 from trimaran.cluster.client.status import NodeStatus, Status, member_status, read_status
-from trimaran.cluster.metrics import GatewayMetrics
+from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
@@ -141,6 +142,11 @@ class ControlClient:
         if own is not None and own.is_removed:
             raise ClusterError("not_done", f"{self._node} was removed from the cluster")
 
+    @property
+    def shard(self) -> int:
+        """The shard to which this client connects."""
+        return self._links.shard
+
     def reports(self) -> dict[str, Report]:
         """Return the latest report of each connected replica of this shard, and of each that is copying it."""
         return self._links.reports()
@@ -172,8 +178,11 @@ class ControlClient:
     def problems(self) -> list[Finding]:
         """Return the problems of the cluster, and of the nodes' certificates and seal keys. Does no I/O."""
         status = self._read_status()
-        # Upgrade notes are left out of `Status.warnings`, because scripts wait for those to clear between restarts.
-        return self._findings.stamp([*self._find_problems(status), *find_upgrade_notes(status)])
+        return self._findings.stamp([*self._find_problems(status), *self._find_notes(status)])
+
+    def _find_notes(self, status: Status) -> list[Finding]:
+        """Return the findings that `Status.warnings` leaves out, because scripts wait for those to clear."""
+        return list(find_upgrade_notes(status))
 
     def _find_problems(self, status: Status) -> list[Finding]:
         notices = self._certificate_notices()
@@ -350,6 +359,17 @@ class ControlClient:
         response = await self._request(lambda number: MetricsRequest(number, name, own), timeout_ms)
         assert isinstance(response, MetricsResponse)
         return response
+
+    async def replica_metrics(self, name: str, *, timeout_ms: int) -> ShardMetrics:
+        """Return the metrics of a replica of this data shard, or of one that is copying it. Raises `ClusterError`."""
+        link = self._links.of(name)
+        if link is None or link.connection is None:
+            raise ClusterError("not_done", f"the replica {name} is unreachable")
+        # The gateway's own metrics are reported only to shard 0.
+        request = partial(MetricsRequest, name="", own=GatewayMetrics())
+        response = await self._request(request, timeout_ms, link.connection)
+        assert isinstance(response, MetricsResponse)
+        return response.shard
 
     async def append_audit_records(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
         """Add records to the audit log of this node. Raises `ClusterError`."""

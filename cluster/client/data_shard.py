@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from math import inf
+
+from msgspec.structs import replace
 
 from trimaran.cluster.client.client import ClusterClient, Submit
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Link, Links
-from trimaran.cluster.client.status import STALE_S, ShardStatus
+from trimaran.cluster.client.status import STALE_S, NodeStatus, ShardStatus, member_status
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import Connection, Report
+from trimaran.cluster.network.wire import Connection, MemberReport, Report
 from trimaran.cluster.raft.names import node_of, shard_of
 
 CONNECT_S = 5.0
@@ -97,6 +99,27 @@ class DataShardClient(ClusterClient):
         if not ranked:
             raise ClusterError("not_done", f"no replica of shard {links.shard} can be reached")
         return max(ranked, key=lambda each: each[0])[1]
+
+    def unready_reason(self, name: str) -> str | None:
+        """Return why the replica `name` is not ready, or None if it is."""
+        link = self._links.of(name)
+        if link is None or link.report is None or time.monotonic() - link.heard_s >= STALE_S:
+            return "this node's replica does not respond"
+        return link.report.trouble or (None if link.report.has_quorum else self._no_majority)
+
+    def replicas_by_node(self, addresses: Mapping[str, str], settled: Collection[str]) -> list[NodeStatus]:
+        """Return the status of the replicas in `addresses`, each under the name of its node.
+
+        Only a leader's membership is sure to be current. Without one, the `settled` replicas count as the voters.
+        """
+        links, report, now_s = self._links, self.leader_report(), time.monotonic()
+        known = {} if report is None else {member.name: member for member in report.members}
+        members = [
+            known.get(name) or MemberReport(name, address, report is None and name in settled)
+            for name, address in sorted(addresses.items())
+            if shard_of(name) == links.shard
+        ]
+        return [replace(member_status(member, links, now_s), name=node_of(member.name)) for member in members]
 
     def shard_status(self) -> ShardStatus:
         """Return the shard's status, as its leader reports it. The leader is given by the name of its node."""

@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from trimaran.cluster.client.client import ClusterClient
@@ -27,8 +28,8 @@ from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.client.shard_problems import find_shard_problems
-from trimaran.cluster.client.status import Status
+from trimaran.cluster.client.shard_problems import find_change_notes, find_shard_problems, settled_replicas
+from trimaran.cluster.client.status import ShardStatus, Status
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse, Report
 from trimaran.cluster.raft.names import node_of
@@ -91,12 +92,22 @@ class ShardRouter(ClusterClient):
         """Return the client of one shard, for its control requests and reports. Use `submit_to` for operations."""
         return self.data_shards[shard] if shard else self
 
+    def own_replicas(self) -> dict[str, ClusterClient]:
+        """Return the data replicas that this node should run, by name, each with the client that connects to it."""
+        layout = self.layout
+        return {name: self.client_of(layout.followed_shard(name)) for name in layout.replicas_on(self._node)}
+
     # --- the map ------------------------------------------------------------------------------------------------------
 
     @property
     def shard_map(self) -> ShardMap:
         """The latest known map."""
         return self.layout.shard_map
+
+    @property
+    def is_map_outdated(self) -> bool:
+        """Whether a replica of shard 0 reports a map that this gateway has not read yet."""
+        return any(report.map_version > self.shard_map.version for report in self.reports().values())
 
     async def read_map(self, *, timeout_ms: int) -> ShardMap:
         """Return the current map from the leader of shard 0. Raises `ClusterError`."""
@@ -279,22 +290,30 @@ class ShardRouter(ClusterClient):
                 raise ClusterError("not_done", STILL_MOVING)
             await self.wait_for_map(version, RETRY_S[0])
 
+    def read_local_in(self, shard: int, query: Operation, *, timeout_ms: int) -> Awaitable[LocalReadResponse[Any]]:
+        """Answer a query from one shard, whatever its names. See `ClusterClient.read_local`."""
+        return ClusterClient.read_local(self.client_of(shard), query, timeout_ms=timeout_ms)
+
     async def _read_local(self, query: Operation, timeout_ms: int) -> LocalReadResponse[Any]:
         if not (self.data_shards and is_gathered(query)):
             names = names_of(query) if self.data_shards else ()
-            client = self.client_of(self.routes.shard_of(names[0]) if names else 0)
-            return await ClusterClient.read_local(client, query, timeout_ms=timeout_ms)
+            return await self.read_local_in(
+                self.routes.shard_of(names[0]) if names else 0, query, timeout_ms=timeout_ms
+            )
         responses: list[LocalReadResponse[Any]] = []
+        stalenesses_ms: list[int | None] = []
 
         async def ask(shard: int, part: Operation) -> Outcome | None:
             limit_ms = min(timeout_ms, SIDE_TIMEOUT_MS) if shard else timeout_ms
             try:
-                response = await ClusterClient.read_local(self.client_of(shard), part, timeout_ms=limit_ms)
+                response = await self.read_local_in(shard, part, timeout_ms=limit_ms)
             except ClusterError:
                 if not shard:
                     raise
+                stalenesses_ms.append(None)  # an incomplete list must not look current
                 return None
             responses.append(response)
+            stalenesses_ms.append(response.staleness_ms)
             return _unless_refused(response.outcome)
 
         async def ask_optional(shard: int, part: Operation) -> Outcome | None:
@@ -303,20 +322,26 @@ class ShardRouter(ClusterClient):
             return None
 
         outcome = await self._merge(query, ask, ask_optional)
-        stalenesses_ms = [each.staleness_ms for each in responses if each.staleness_ms is not None]
-        staleness_ms = max(stalenesses_ms) if responses and len(stalenesses_ms) == len(responses) else None
+        staleness_ms = None if None in stalenesses_ms else max(filter(None, stalenesses_ms), default=0)
         return LocalReadResponse(0, outcome, b"", sum(each.applied_index for each in responses), staleness_ms)
 
     # --- status -------------------------------------------------------------------------------------------------------
 
     def _read_status(self) -> Status:
         status = super()._read_status()
-        others = [self.data_shards[shard].shard_status() for shard in sorted(self.data_shards)]
-        return replace(status, shards=[*status.shards, *others]) if others else status
+        shards = [*status.shards, *map(self._data_shard_status, sorted(self.data_shards))]
+        return replace(status, shards=shards, shards_changing=self.shard_map.is_busy or self.is_map_outdated or UNSET)
+
+    def _data_shard_status(self, shard: int) -> ShardStatus:
+        client = self.data_shards[shard]
+        replicas = client.replicas_by_node(self.layout.group(shard), settled_replicas(self.shard_map, shard))
+        return replace(client.shard_status(), replicas=replicas)
 
     def _find_problems(self, status: Status) -> list[Finding]:
-        replicas = {shard: client.replica_statuses() for shard, client in self.data_shards.items()}
-        return [*super()._find_problems(status), *find_shard_problems(status, self.shard_map, replicas)]
+        return [*super()._find_problems(status), *find_shard_problems(status, self.shard_map)]
+
+    def _find_notes(self, status: Status) -> list[Finding]:
+        return [*super()._find_notes(status), *find_change_notes(self.shard_map)]
 
 
 def _is_moved(outcome: Outcome) -> bool:

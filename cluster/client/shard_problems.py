@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
-from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.client.problems import BEHIND_ENTRIES, Finding
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.raft.names import node_of
 from trimaran.storage.records.shards import ShardMap
@@ -12,28 +12,43 @@ from trimaran.storage.records.shards import ShardMap
 COMMAND = "trimaran shards"
 
 
-def find_shard_problems(
-    status: Status, shard_map: ShardMap, replicas: Mapping[int, Mapping[str, NodeStatus]]
-) -> Iterator[Finding]:
-    """Yield findings for data shards that are unavailable or lack a healthy replica. `replicas` is by shard."""
-    running = {node.name for node in status.nodes if node.reachable}
+def find_shard_problems(status: Status, shard_map: ShardMap) -> Iterator[Finding]:
+    """Yield findings for data shards that are unavailable or lack a healthy replica."""
+    running, at_risk = {node.name for node in status.nodes if node.reachable}, list[int]()
     for shard in status.shards[1:]:
-        known = replicas[shard.shard]
-        names = _settled_replicas(shard_map, shard.shard)
+        settled = set(map(node_of, settled_replicas(shard_map, shard.shard)))
+        replicas = [each for each in status.replicas_of(shard.shard) if each.name in settled]
+        unreachable = [each.name for each in replicas if not each.reachable]
         if shard.leader is None:
-            reachable = {name for name, each in known.items() if each.reachable}
-            yield _unavailable(shard, [node_of(name) for name in names if name not in reachable])
+            yield _unavailable(shard, unreachable)
             continue
-        for name in names:
-            if node_of(name) in running:  # a node that is down has its own finding
-                yield from _find_unready(shard.shard, node_of(name), known.get(name))
-        for disagreement in {each.scrub.disagreement for each in known.values() if each.scrub is not None} - {None}:
+        for replica in replicas:
+            if replica.name in running:  # a node that is down has its own finding
+                yield from _find_unready(shard, replica)
+        if not running.issuperset(unreachable) and len(replicas) - len(unreachable) <= len(replicas) // 2 + 1:
+            at_risk.append(shard.shard)
+        for disagreement in {each.scrub.disagreement for each in replicas if each.scrub is not None} - {None}:
             what = f"The replicas of shard {shard.shard} have different states: {disagreement}"
             remedy = "Keep one replica's state, by default the leader's, and have the others replace theirs with it."
             yield Finding("states-differ", "critical", what, remedy, f"trimaran cluster resync --shard {shard.shard}")
+    if at_risk:
+        what = f"One more failure can make these shards unavailable: {', '.join(map(str, at_risk))}"
+        remedy = "Start the stopped nodes. Do not stop another node of these shards meanwhile."
+        yield Finding("shard-bare-majority", "warning", what, remedy, COMMAND)
 
 
-def _settled_replicas(shard_map: ShardMap, shard: int) -> list[str]:
+def find_change_notes(shard_map: ShardMap) -> Iterator[Finding]:
+    """Yield a note while the shards are being changed, and one if the latest plan did not reach its end."""
+    if shard_map.is_busy:
+        remedy = "No action is needed. Do not stop a node meanwhile."
+        yield Finding("shards-changing", "note", "The shards are being changed", remedy, COMMAND)
+    elif shard_map.failure:
+        what = f"The latest change of the shards stopped before its end: {shard_map.failure.removesuffix('.')}"
+        remedy = "Its completed steps remain in effect. Fix the cause, and repeat the command."
+        yield Finding("shard-plan-failed", "note", what, remedy, COMMAND)
+
+
+def settled_replicas(shard_map: ShardMap, shard: int) -> list[str]:
     """Return a shard's replicas without one that is being added or removed, which is expected to be unready."""
     change, replicas = shard_map.change, shard_map.shards[shard].replicas
     if change is None or (change.task.shard, change.phase) != (shard, "decided"):
@@ -46,17 +61,23 @@ def _unavailable(shard: ShardStatus, unreachable: list[str]) -> Finding:
     remedy = "An election takes less than a second. If this persists, check the logs of the shard's nodes."
     if unreachable:
         remedy = f"Its replicas on {', '.join(unreachable)} cannot be reached. Start those nodes, and check their logs."
+    remedy += " Its queues may be missing from lists and metrics meanwhile, but they are not deleted."
     return Finding(f"shard-{shard.shard}-unavailable", "critical", what, remedy, COMMAND)
 
 
-def _find_unready(shard: int, node: str, replica: NodeStatus | None) -> Iterator[Finding]:
-    if replica is None or not replica.reachable:
-        what = f"The replica of shard {shard} on {node} is unreachable"
+def _find_unready(shard: ShardStatus, replica: NodeStatus) -> Iterator[Finding]:
+    node, behind = replica.name, 0 if replica.held_index is None else shard.commit_index - replica.held_index
+    if not replica.reachable:
+        state = "unreachable"
         remedy = f"Check the log of {node}, and that the other nodes can reach its shard ports."
     elif replica.trouble is not None:
-        what = f"The replica of shard {shard} on {node} is not ready: {replica.trouble}"
+        state = f"not ready: {replica.trouble}"
         remedy = f"If it does not recover within a few minutes, check the log of {node}."
+    elif behind > BEHIND_ENTRIES:
+        state = f"behind by {behind} log entries"
+        remedy = f"If the lag grows, check the disk and network of {node}."
     else:
         return
+    what = f"The replica of shard {shard.shard} on {node} is {state}"
     remedy += " Do not stop another node of this shard meanwhile."
-    yield Finding(f"shard-{shard}-replica", "warning", what, remedy, COMMAND, node)
+    yield Finding(f"shard-{shard.shard}-replica", "warning", what, remedy, COMMAND, node)

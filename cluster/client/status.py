@@ -6,6 +6,7 @@ import time
 from typing import Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD
 from trimaran.cluster.client.links import Links
@@ -43,6 +44,7 @@ class ShardStatus(msgspec.Struct, frozen=True):
 
     `trouble` is a sentence that explains why the replica is not ready, or null if it is. `shortage` is set while its
     disk is full: it should not be sent new messages, but existing ones can still be received and acknowledged.
+    `replicas` has the replicas of a data shard, each under the name of its node. Those of shard 0 are the `nodes`.
     """
 
     shard: int
@@ -52,13 +54,15 @@ class ShardStatus(msgspec.Struct, frozen=True):
     applied_index: int
     trouble: str | None = None
     shortage: str | None = None
+    replicas: list[NodeStatus] | UnsetType = UNSET
 
 
 class Status(msgspec.Struct, frozen=True):
     """The cluster, as this node sees it from the replicas' latest reports.
 
     `warnings` describes the cluster's current problems, one sentence each. `cluster` is the cluster id. `level` selects
-    the rules that all replicas apply; finishing an upgrade raises it.
+    the rules that all replicas apply; finishing an upgrade raises it. `shards_changing` is present while a change of
+    the shards is in progress or planned, or while this node is still reading the latest shard map.
     """
 
     node: str
@@ -67,6 +71,12 @@ class Status(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     cluster: str = ""
     level: int = LEVEL_MIN
+    shards_changing: bool | UnsetType = UNSET
+
+    def replicas_of(self, shard: int) -> list[NodeStatus]:
+        """Return the replicas of a shard, each under the name of its node."""
+        found = next((each.replicas for each in self.shards if each.shard == shard), UNSET)
+        return self.nodes if shard == 0 else [] if found is UNSET else found
 
     def not_ready_for(self, level: int) -> list[str]:
         """Return the members that are unreachable, or whose release does not support `level`."""

@@ -2,7 +2,7 @@
 
 from docs.generate import live
 from docs.generate.markup import codes, inline, prose, table
-from trimaran.api.admin.metrics import QUEUES_MAX
+from trimaran.api.admin.metrics.scrape import QUEUES_MAX
 
 LEGACY_METRICS = frozenset({"trimaran_journal_bytes"})
 """Metrics that are still exported for old dashboards, but not documented."""

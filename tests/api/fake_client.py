@@ -28,7 +28,7 @@ from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, ResourcesResponse, ScrubReport
+from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, Report, ResourcesResponse, ScrubReport
 from trimaran.cluster.replica.layout import Layout
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
@@ -40,6 +40,7 @@ from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, 
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.timers import RunTimers
+from trimaran.storage.placement import Routes
 from trimaran.storage.queries import redrive
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
@@ -80,7 +81,10 @@ class FakeClient(ShardRouter):
         self._sent = asyncio.Condition()
         self._session = 1
         self._submit_release = None
-        self.layout, self.data_shards = Layout(), {}
+        self.layout, self.data_shards, self.routes, self._node = Layout(), {}, Routes(()), "n1"
+
+    def reports(self) -> dict[str, Report]:
+        return {}
 
     def submit_to(self, shard: int, operation: Operation, block: bytes = b"", *, timeout_ms: int):
         return self.submit(operation, block, timeout_ms=timeout_ms)
@@ -133,6 +137,9 @@ class FakeClient(ShardRouter):
     async def read_local(self, query: Query, *, timeout_ms: int) -> LocalReadResponse:
         outcome, block = answer(self.store, query)
         return LocalReadResponse(1, outcome, block, self.store.last_index, self.staleness_ms)
+
+    def read_local_in(self, shard: int, query: Query, *, timeout_ms: int):
+        return self.read_local(query, timeout_ms=timeout_ms)
 
     def _apply(self, operation: Operation, block: bytes = b"") -> Reply:
         index = self.store.last_index + 1

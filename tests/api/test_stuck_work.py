@@ -13,7 +13,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
-from trimaran.api.admin import metrics
+from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.overview.stuck import FAILURES_MIN
 from trimaran.storage.operations.search import FindStuckMessages
 from trimaran.storage.queries import stuck

@@ -11,6 +11,7 @@ from trimaran.cli.scrub import scrub
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.replicas import leader_of, replicas_by_shard
 
 POLL_S = 0.2
 PROGRESS_S = 2.0
@@ -20,6 +21,7 @@ PROGRESS_S = 2.0
 def resync(
     *,
     source: Annotated[str, Parameter(name="--from", help="The node whose state is kept. Default: the leader.")] = "",
+    shard: Annotated[int, Parameter(help="The shard whose replicas differ, as trimaran doctor names it.")] = 0,
     yes: Yes = False,
     timeout_s: Annotated[int, Parameter(help="Seconds to wait. The resync continues after that.")] = 3600,
     url: Url = DEFAULT_URL,
@@ -33,32 +35,36 @@ def resync(
     ```
     trimaran cluster resync
     trimaran cluster resync --from n1 --yes
+    trimaran cluster resync --shard 2
     ```
     """
     client = Client(url)
     before = client.request("GET", "/v1/cluster")
-    source = source or before["shards"][0]["leader"]
+    if shard not in (shards := replicas_by_shard(before)):
+        raise CommandError(f"there is no shard {shard}: name one of {', '.join(map(str, shards))}")
+    source = source or leader_of(before, shard) or ""
     if not source:
         raise CommandError("no leader is known: name the node whose state is kept with --from")
-    consequence = f"All other nodes will take the state of {printable(source)}. Messages that only they hold are lost."
-    confirm(consequence, yes=yes)
-    nodes = client.request("POST", "/v1/cluster/resync", {"source": source})["nodes"]
-    _wait_for_repairs(client, {name: _repairs(before).get(name, 0) for name in nodes}, timeout_s)
+    others = f"All other replicas of shard {shard}" if shard else "All other nodes"
+    confirm(f"{others} will take the state of {printable(source)}. Messages that only they hold are lost.", yes=yes)
+    body = {"source": source} | ({"shard": shard} if shard else {})
+    nodes = client.request("POST", "/v1/cluster/resync", body)["nodes"]
+    _wait_for_repairs(client, shard, {name: _repairs(shards[shard]).get(name, 0) for name in nodes}, timeout_s)
     return scrub(timeout_s=timeout_s, url=url, json=json)
 
 
-def _repairs(cluster: dict[str, Any]) -> dict[str, int]:
+def _repairs(replicas: list[dict[str, Any]]) -> dict[str, int]:
     """Count, by node, the repairs since it started."""
-    return {node["name"]: node["scrub"]["repairs"] for node in cluster["nodes"] if node["scrub"]}
+    return {node["name"]: node["scrub"]["repairs"] for node in replicas if node["scrub"]}
 
 
-def _wait_for_repairs(client: Client, repairs_before: dict[str, int], timeout_s: int) -> None:
+def _wait_for_repairs(client: Client, shard: int, repairs_before: dict[str, int], timeout_s: int) -> None:
     """Wait until each of these nodes has completed another repair, and is ready."""
     began_s = reported_s = time.monotonic()
     while True:
-        cluster = client.request("GET", "/v1/cluster")
-        ready = {node["name"] for node in cluster["nodes"] if node["reachable"] and node["trouble"] is None}
-        repairs = _repairs(cluster)
+        replicas = replicas_by_shard(client.request("GET", "/v1/cluster")).get(shard, [])
+        ready = {node["name"] for node in replicas if node["reachable"] and node["trouble"] is None}
+        repairs = _repairs(replicas)
         # A node that restarts counts from zero again.
         repairs_before = {name: min(count, repairs.get(name, 0)) for name, count in repairs_before.items()}
         waiting = [name for name, count in repairs_before.items() if name not in ready or repairs[name] == count]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from typing import Annotated, Any
 
 from cyclopts import Parameter
@@ -18,10 +19,15 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     print_table,
 )
+from trimaran.cli.terminal.replicas import in_shard, replicas_by_shard
+from trimaran.cluster.raft.names import node_of
 
 POLL_S = 0.2
 PROGRESS_S = 2.0
 """Interval between progress lines."""
+
+_Replicas = dict[tuple[int, str], dict[str, Any]]
+"""The status of each replica, by shard and node."""
 
 
 def scrub(
@@ -30,7 +36,7 @@ def scrub(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Verify all stored data on every node, compare the nodes, and wait for the result.
+    """Verify all stored data in every shard and on every node, compare the nodes, and wait for the result.
 
     Nodes also do this automatically, every --scrub-interval-ms. A node that finds damage repairs it from the others.
 
@@ -39,57 +45,71 @@ def scrub(
     trimaran scrub --json | jq '.nodes[].scrub'
     ```
 
-    Exit code 1: damage is not repaired yet, or a node is unreachable.
+    Exit code 1: damage is not repaired yet, or a node or a shard is unreachable.
     """
     client = Client(url)
-    damages = _damages(client.request("GET", "/v1/cluster"))
-    requested_ms = client.request("POST", "/v1/cluster/scrub")["asked_ms"]
-    response = _wait(client, requested_ms, damages, timeout_s)
-    nodes = {node["name"]: node["scrub"] or {} for node in response["nodes"]}
+    before = _replicas(client.request("GET", "/v1/cluster"))
+    started = client.request("POST", "/v1/cluster/scrub")
+    requested_ms = {0: started["asked_ms"]} | {each["shard"]: each["asked_ms"] for each in started.get("shards", ())}
+    response = _wait(client, requested_ms, before, timeout_s)
+    replicas = _replicas(response)
     if json:
         print_json(response)
     else:
-        columns = ("passes", "bytes", "damages", "repairs")
-        rows = ([name, *(scrub.get(column) for column in columns)] for name, scrub in nodes.items())
-        print_table(("node", *columns), rows, numbers=columns)
-    found = {cause for scrub in nodes.values() for cause in _trouble(scrub)}
-    found |= {
-        f"{node['name']} is unreachable, and was not verified" for node in response["nodes"] if not node["reachable"]
-    }
+        _print_results(replicas)
+    found = {in_shard(shard, cause) for (shard, _), replica in replicas.items() for cause in _troubles(shard, replica)}
+    found |= {f"shard {each['shard']} was not verified: {each['cause']}" for each in started.get("failures", ())}
     for cause in sorted(found):
         print_stderr(f"trimaran: {cause}")
     return Exit.FAILED if found else Exit.DONE
 
 
-def _trouble(scrub: dict[str, Any]) -> list[str]:
-    found = [f"{name} is damaged: {cause}" for name, cause in scrub.get("ailing", {}).items()]
+def _replicas(cluster: dict[str, Any]) -> _Replicas:
+    return {(shard, each["name"]): each for shard, replicas in replicas_by_shard(cluster).items() for each in replicas}
+
+
+def _print_results(replicas: _Replicas) -> None:
+    counts = ("passes", "bytes", "damages", "repairs")
+    rows = [[*key, *map((replica["scrub"] or {}).get, counts)] for key, replica in replicas.items()]
+    first = 0 if any(shard for shard, _ in replicas) else 1
+    print_table(("shard", "node", *counts)[first:], (row[first:] for row in rows), numbers=("shard", *counts))
+
+
+def _troubles(shard: int, replica: dict[str, Any]) -> Iterator[str]:
+    scrub = replica["scrub"] or {}
+    for name, cause in scrub.get("ailing", {}).items():
+        yield f"{node_of(name)} is damaged: {cause}"
     if scrub.get("disagreement") is not None:
-        found.append(f"{scrub['disagreement']}. To resolve it: trimaran cluster resync")
-    return found
+        yield f"{scrub['disagreement']}. To resolve it: trimaran cluster resync" + (
+            f" --shard {shard}" if shard else ""
+        )
+    if not replica["reachable"]:
+        yield f"{replica['name']} is unreachable, and was not verified"
 
 
-def _damages(response: dict[str, Any]) -> dict[str, int]:
-    """Return how often each node has found damage."""
-    return {node["name"]: node["scrub"]["damages"] for node in response["nodes"] if node["scrub"]}
-
-
-def _has_finished(node: dict[str, Any], requested_ms: int, damages: dict[str, int]) -> bool:
-    """Whether a node has finished a scrub that began after `requested_ms`, or has found new damage, which starts a
+def _has_finished(replica: dict[str, Any], requested_ms: int, before: dict[str, Any]) -> bool:
+    """Whether a replica has finished a scrub that began after `requested_ms`, or has found new damage, which starts a
     repair.
     """
-    scrub = node["scrub"]
+    scrub = replica["scrub"]
     if scrub is None:
         return False
-    return bool(scrub["began_ms"] >= requested_ms or scrub["damages"] > damages.get(node["name"], 0))
+    return bool(scrub["began_ms"] >= requested_ms or scrub["damages"] > (before.get("scrub") or {}).get("damages", 0))
 
 
-def _wait(client: Client, requested_ms: int, damages: dict[str, int], timeout_s: int) -> dict[str, Any]:
-    """Poll until every reachable node has finished."""
+def _wait(client: Client, requested_ms: dict[int, int], before: _Replicas, timeout_s: int) -> dict[str, Any]:
+    """Poll until every reachable replica of the shards in `requested_ms` has finished."""
     begun_s = reported_s = time.monotonic()
     while True:
         response: dict[str, Any] = client.request("GET", "/v1/cluster")
-        nodes = [node for node in response["nodes"] if node["reachable"]]
-        waiting = [node["name"] for node in nodes if not _has_finished(node, requested_ms, damages)]
+        waiting = [
+            f"{name} (shard {shard})" if shard else name
+            for (shard, name), replica in _replicas(response).items()
+            if replica["reachable"]
+            and shard in requested_ms
+            and (not shard or (shard, name) in before)  # a replica that a move has added since has missed the request
+            and not _has_finished(replica, requested_ms[shard], before.get((shard, name), {}))
+        ]
         if not waiting:
             return response
         now_s = time.monotonic()

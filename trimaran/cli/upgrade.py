@@ -25,6 +25,7 @@ from trimaran.cli.terminal.output import (
     printable,
 )
 from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.replicas import in_shard, leader_of, replicas_by_shard
 
 POLL_S = 0.1
 PROGRESS_S = 2.0
@@ -58,7 +59,8 @@ def may_stop(
     """Check that the cluster keeps serving if a node stops now.
 
     It does if the other voters are a majority that is reachable and ready, and that has every log entry which the
-    leader had when this command began. Stop one node at a time.
+    leader had when this command began. That must hold for every shard of the node, and the shards must not be changing.
+    Stop one node at a time.
 
     ```
     trimaran cluster may-stop n2 --wait 10m && systemctl restart trimaran
@@ -79,7 +81,7 @@ def may_stop(
 def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
     began_s = reported_s = time.monotonic()
-    needed_index: int | None = None
+    needed_indexes: dict[int, int | None] = {}
     while True:
         is_last = time.monotonic() - began_s >= wait_s
         try:
@@ -89,8 +91,10 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
                 raise
             reasons = ["no node responds"]
         else:
-            needed_index = needed_index or leader_index(cluster)
-            reasons = reasons_against_stopping(cluster, node, needed_index)
+            reasons = ["the shards are being changed"] if cluster.get("shards_changing") else []
+            for shard in replicas_by_shard(cluster):
+                needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
+                reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
         if is_last or not reasons:
             return reasons
         if time.monotonic() - reported_s > PROGRESS_S:
@@ -99,30 +103,39 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
         time.sleep(POLL_S)
 
 
-def leader_index(cluster: dict[str, Any]) -> int | None:
-    """Return the last index in the leader's log, or None if no leader is known."""
-    leader = cluster["shards"][0]["leader"]
-    return next((node["held_index"] for node in cluster["nodes"] if node["name"] == leader), None)
+def leader_index(cluster: dict[str, Any], shard: int = 0) -> int | None:
+    """Return the last index in the log of a shard's leader, or None if no leader is known."""
+    leader = leader_of(cluster, shard)
+    return next((node["held_index"] for node in replicas_by_shard(cluster)[shard] if node["name"] == leader), None)
 
 
-def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: int | None) -> list[str]:
-    """Return why the node `name` must not stop; empty if it may. Raises `CommandError` if waiting cannot help."""
-    nodes = cluster["nodes"]
+def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: int | None, shard: int = 0) -> list[str]:
+    """Return why a shard needs the node `name`; empty if it does not. Raises `CommandError` if waiting cannot help."""
+    nodes = replicas_by_shard(cluster)[shard]
+    if shard and name not in {node["name"] for node in nodes}:
+        return []
     if not nodes:
         return [f"{cluster['node']} is still starting"]
     if name not in {node["name"] for node in nodes}:
         raise CommandError(printable(f"{name} is not a member: name one of {', '.join(n['name'] for n in nodes)}"))
     voters = [node for node in nodes if node["role"] == "voter"]
     others, majority = [node for node in voters if node["name"] != name], len(voters) // 2 + 1
+    if len(others) < majority and shard:
+        if cluster.get("shards_changing"):  # the change may add a replica
+            return [in_shard(shard, "it has too few replicas")]
+        raise CommandError(
+            f"{name} cannot stop without an outage of shard {shard}: a shard needs three replicas for that, and this "
+            f"one has {len(voters)}. Give it more (see trimaran shards), or accept the outage"
+        )
     if len(others) < majority:
         raise CommandError(
             f"{name} cannot stop without an outage: a cluster needs three voters for that, and this one has "
             f"{len(voters)}. Add nodes with trimaran cluster add, or accept the outage"
         )
-    if needed_index is None or cluster["shards"][0]["leader"] is None:
-        return ["no leader is known"]
+    if needed_index is None or leader_of(cluster, shard) is None:
+        return [in_shard(shard, "no leader is known")]
     reasons = [f"{node['name']} {reason}" for node in others if (reason := _not_ready_reason(node, needed_index))]
-    return reasons if len(others) - len(reasons) < majority else []
+    return [in_shard(shard, reason) for reason in reasons] if len(others) - len(reasons) < majority else []
 
 
 def _not_ready_reason(node: dict[str, Any], needed_index: int) -> str | None:

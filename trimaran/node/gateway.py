@@ -12,7 +12,7 @@ import structlog
 import uvloop
 from aiohttp.typedefs import Middleware
 
-from trimaran.api.admin.metrics import report_periodically
+from trimaran.api.admin.metrics.routes import report_periodically
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
@@ -22,6 +22,7 @@ from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import track_start_times
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import NO_SHARD
+from trimaran.cluster.client.rollout import find_unready_replicas
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
@@ -119,7 +120,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     _log.info("gateway stopped")
 
 
-def _state(client: ClusterClient) -> str | None:
+def _state(client: ShardRouter) -> str | None:
     """Describe the node's state for `systemctl status`, or return None while its shard does not respond."""
     status = client.status()
     shard = status.shards[0]
@@ -128,7 +129,10 @@ def _state(client: ClusterClient) -> str | None:
     if shard.trouble is not None:
         return f"not ready: {shard.trouble}"
     role = "leader" if shard.leader == status.node else f"follower of {shard.leader}"
-    return f"ready: {role}" + (f"; {shard.shortage}" if shard.shortage else "")
+    led = [str(each.shard) for each in status.shards[1:] if each.leader == status.node]
+    details = [f"leads data shards: {', '.join(led)}" if led else None, shard.shortage]
+    details += [each.trouble for each in find_unready_replicas(client, status.node)]
+    return "; ".join([f"ready: {role}", *filter(None, details)])
 
 
 async def _stop_at_access_key(client: ClusterClient, config: Config) -> None:

@@ -24,7 +24,7 @@ from trimaran.api.admin.shards.formats import (
 from trimaran.api.admin.shards.view import describe_change, read_shards
 from trimaran.api.http.problem import Problem, refused
 from trimaran.api.http.request import SETTINGS, integer, read, respond
-from trimaran.api.native.submit import CLIENT
+from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.router import ShardRouter
@@ -47,13 +47,6 @@ CHANGE_REFUSALS: dict[Code, tuple[str, str]] = {
     "node_unavailable": ("node-unavailable", "A node is unavailable"),
 }
 AUDITED_TASKS_MAX = 20
-
-
-def router_of(request: web.Request) -> ShardRouter:
-    """Return the gateway's router."""
-    client = request.config_dict[CLIENT]
-    assert isinstance(client, ShardRouter)
-    return client
 
 
 @contextmanager

@@ -43,6 +43,8 @@ def draw(readings: Readings, view: View, width: int, height: int | None, trouble
     """
     lines = [line(trouble, "bold white on red")] if trouble else []
     lines.append(_nodes(readings.cluster))
+    if data_shards := readings.cluster["shards"][1:]:
+        lines.append(_shards(data_shards))
     problems = list(_problems(readings.problems, None if height is None else max(1, height // 8)))
     lines += problems or ([] if trouble else [line("No problems found.", "green")])
     rows = [row for row in readings.rows if view.part in row.name]
@@ -78,6 +80,14 @@ def _nodes(cluster: dict[str, Any]) -> Text:
             state, style = "follows" if node["role"] == "voter" else "learns", ""
         parts.append(line(f"{node['name']} {state}", style))
     return Text("   ").join([*parts, line(f"(as {cluster['node']} sees it)", "dim")])
+
+
+def _shards(shards: list[dict[str, Any]]) -> Text:
+    """Describe the data shards. Those without a leader come first, because the line may be cut."""
+    down = ", ".join(str(shard["shard"]) for shard in shards if shard["leader"] is None)
+    parts = [line(f"shards without a leader, whose queues may be missing below: {down}", "bold red")] if down else []
+    parts += [line(f"shard {shard['shard']}: {shard['leader']} leads") for shard in shards if shard["leader"]]
+    return Text("   ").join(parts)
 
 
 def _problems(response: dict[str, Any], limit: int | None) -> Iterator[Text]:
