@@ -7,7 +7,7 @@ from typing import Any
 
 def replicas_by_shard(cluster: dict[str, Any]) -> dict[int, list[dict[str, Any]]]:
     """Return the replicas of each shard. Each has the name of its node."""
-    return {0: cluster["nodes"]} | {shard["shard"]: shard["replicas"] for shard in cluster["shards"][1:]}
+    return {0: cluster["nodes"]} | {shard["shard"]: shard["replicas"] for shard in cluster.get("shards", [])[1:]}
 
 
 def leader_of(cluster: dict[str, Any], shard: int) -> str | None:
