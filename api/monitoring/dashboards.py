@@ -1,7 +1,7 @@
 """The Grafana dashboards: a cluster overview, one queue, and the nodes.
 
 The current leader exports the queue metrics. Around a leader change Prometheus has them from two nodes, so every query
-first reduces them with `max`.
+first reduces them with `max`. The metrics of replicas have the label `shard` only once shards are enabled.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from trimaran.api.monitoring.grafana import Dashboard, Panel
 
 JOB = 'job="$job"'
 QUEUE = f'{JOB},queue="$queue"'
+SHARD_0 = f'{JOB},shard=~"|0"'
 READY = f'{JOB},state="ready"'
 OLD_S = 900
 """The age from which a ready message is shown as a warning. It matches the alert TrimaranQueueOld."""
@@ -89,6 +90,15 @@ def _by_node(title: str, description: str, unit: str, query: str) -> Panel:
     return Panel(title, description, unit, {"{{instance}}": query})
 
 
+def _by_replica(title: str, description: str, unit: str, query: str) -> Panel:
+    return Panel(title, description, unit, {"{{instance}} {{shard}}": query})
+
+
+def _total(metric: str) -> str:
+    """Return a query that adds up the shards' values, each of which several nodes report."""
+    return f"sum(max by (shard) ({_series(metric)}))"
+
+
 def _by_process(title: str, description: str, unit: str, query: str) -> Panel:
     return Panel(title, description, unit, {"{{instance}} {{process}}": query})
 
@@ -98,7 +108,7 @@ _FREE_SPACE = _by_node(
     "Free space",
     "Sends are refused when a majority of the nodes is down to its reserve.",
     "bytes",
-    _series("room_bytes"),
+    f"min by (instance) ({_series('room_bytes')})",
 )
 
 OVERVIEW = Dashboard(
@@ -108,9 +118,9 @@ OVERVIEW = Dashboard(
         [
             Panel(
                 "Leader",
-                "Without a leader, messages cannot be sent or received.",
+                "The leader of the cluster, or of its shard 0. Without a leader, messages cannot be sent or received.",
                 "none",
-                {"{{node}}": f"{_series('info')} and on (instance) {_series('leader')} == 1"},
+                {"{{node}}": f"{_series('info')} and on (instance) {_series('leader', SHARD_0)} == 1"},
                 "stat",
                 empty="none",
                 shows="name",
@@ -123,6 +133,16 @@ OVERVIEW = Dashboard(
                 "stat",
                 warn_from=1,
             ),
+            Panel(
+                "Shards down",
+                "Shards for which no node knows a leader. A cluster without shards counts as one.",
+                "short",
+                {"": f"sum(1 - max by (shard) ({_series('has_leader')}))"},
+                "stat",
+                warn_from=1,
+            ),
+        ],
+        [
             Panel(
                 "Problems",
                 "`trimaran doctor` lists them with remedies.",
@@ -151,9 +171,9 @@ OVERVIEW = Dashboard(
             ),
             Panel(
                 "Queues",
-                "Only the first 500 queues by name have metrics and appear in the message panels.",
+                "Only the first 500 queues of each shard have metrics and appear in the message panels.",
                 "short",
-                {"all": f"max({_series('queues')})", "with metrics": f"max({_series('queues_told')})"},
+                {"all": _total("queues"), "with metrics": _total("queues_told")},
             ),
         ],
         [
@@ -215,13 +235,18 @@ NODES = Dashboard(
     "Trimaran: nodes",
     [
         [
-            _by_node("Leadership", "1 for the leader.", "short", _series("leader")),
-            _by_node("Raft term", "The term increases with every election.", "none", _series("term")),
+            _by_node(
+                "Leadership",
+                "The number of shards that a node leads.",
+                "short",
+                f"sum by (instance) ({_series('leader')})",
+            ),
+            _by_replica("Raft term", "The term increases with every election.", "none", _series("term")),
             Panel(
                 "Follower lag",
                 "The number of log entries that each follower is behind.",
                 "short",
-                {"{{peer}}": f"max by (peer) ({_series('peer_behind_entries')})"},
+                {"{{peer}} {{shard}}": f"max by (peer, shard) ({_series('peer_behind_entries')})"},
             ),
         ],
         [
@@ -231,11 +256,11 @@ NODES = Dashboard(
                 "s",
                 _p99("commit_seconds", "instance"),
             ),
-            _by_node(
+            _by_replica(
                 "Replication, p99",
                 "The time until a majority has stored an entry.",
                 "s",
-                _p99("replication_seconds", "instance"),
+                _p99("replication_seconds", "instance, shard"),
             ),
             _by_node(
                 "Sends and acks, p99",
@@ -261,11 +286,11 @@ NODES = Dashboard(
             _by_node(
                 "Connections", "Open client connections.", "short", f"sum by (instance) ({_series('http_connections')})"
             ),
-            _by_node("Waiting receives", "Long polls waiting at the leader.", "short", _series("waiting_receives")),
+            _by_replica("Waiting receives", "Long polls waiting at the leader.", "short", _series("waiting_receives")),
         ],
         [
             _FREE_SPACE,
-            _by_node(
+            _by_replica(
                 "Damage found", "Since the node started. See `trimaran scrub`.", "short", _series("scrub_damages_total")
             ),
             Panel(

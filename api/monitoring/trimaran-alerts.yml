@@ -1,19 +1,28 @@
 # Prometheus alerting rules for Trimaran (rule_files). Some rules name the scrape job: set it with
 # `trimaran dashboards export --job`. The current leader exports the queue metrics, so `max by (queue)` keeps one
 # series per queue across leader changes. Each `runbook` annotation names a section of Trimaran's documentation.
+# Once shards are enabled, the metrics of replicas have the label `shard`. `shard=~"|0"` selects shard 0 in either case.
 groups:
 - name: trimaran
   rules:
 
   # --- outages ---
   - alert: TrimaranNoLeader
-    expr: max by (job) (trimaran_leader) == 0 or absent(trimaran_leader{job="trimaran"})
+    expr: max by (job) (trimaran_leader{shard=~"|0"}) == 0 or absent(trimaran_leader{job="trimaran"})
     for: 30s
     labels: {severity: critical}
     annotations:
       summary: "The cluster has no leader: messages cannot be sent or received"
       action: "Check that a majority of the nodes is running and connected: trimaran cluster"
       runbook: "docs/operate/runbooks.md#trimarannoleader"
+  - alert: TrimaranShardUnavailable
+    expr: max by (job, shard) (trimaran_has_leader{shard!~"|0"}) == 0
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: "Shard {{ $labels.shard }} has no leader: its queues cannot send or receive messages"
+      action: "trimaran doctor names the replicas that cannot be reached. Start their nodes"
+      runbook: "docs/operate/runbooks.md#trimaranshardunavailable"
   - alert: TrimaranPublishingRefused
     expr: sum by (job) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
     labels: {severity: critical}
@@ -39,25 +48,31 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} is not responding"
+      summary: "{{ $labels.instance }} is not responding{{ with $labels.shard }} for shard {{ . }}{{ end }}"
       action: "Check its log for the cause, and start it again"
       runbook: "docs/operate/runbooks.md#trimarannodedown"
   - alert: TrimaranBareMajority
+    # At most eight nodes vote in shard 0. Further nodes are learners, whether or not they are running.
     expr: >
-      sum by (job) (trimaran_ready) <= floor(count by (job) (up{job="trimaran"}) / 2) + 1
+      sum by (job) (trimaran_ready unless on (job, instance) trimaran_role{role="learner",shard=~"|0"})
+      <= floor(clamp_max(count by (job) (up{job="trimaran"}), 8) / 2) + 1
       and count by (job) (up{job="trimaran"}) > 2
+      or max by (job, shard) (trimaran_shard_ready_voters) == floor(max by (job, shard) (trimaran_shard_voters) / 2) + 1
+      and max by (job, shard) (trimaran_shard_voters) > 2
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "Only {{ $value }} nodes are ready: there is no spare for the quorum"
+      summary: "Only {{ $value }} nodes{{ with $labels.shard }} of shard {{ . }}{{ end }} are ready: there is no spare for the quorum"
       action: "Do not stop any node. GET /readyz?verbose=1 shows why a node is not ready"
       runbook: "docs/operate/runbooks.md#trimaranbaremajority"
   - alert: TrimaranNodesApart
-    expr: min by (job) (trimaran_peer_connected) == 0 unless on (job) (up{job="trimaran"} == 0)
+    expr: >
+      min by (job, shard) (trimaran_peer_connected) == 0
+      unless on (job) (up{job="trimaran"} == 0) unless on (job, shard) (trimaran_replica_up{shard!~"|0"} == 0)
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: "Running nodes cannot connect to each other"
+      summary: "Running nodes cannot connect to each other{{ with $labels.shard }} in shard {{ . }}{{ end }}"
       action: "Check the network between them and their certificates. Their logs name the cause"
       runbook: "docs/operate/runbooks.md#trimarannodesapart"
   - alert: TrimaranPeerBehind
@@ -65,7 +80,7 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.peer }} is {{ $value | humanize }} log entries behind the leader"
+      summary: "{{ $labels.peer }} is {{ $value | humanize }} log entries behind the leader{{ with $labels.shard }} of shard {{ . }}{{ end }}"
       action: "Check that it is running, its disk latency, and the network to it"
       runbook: "docs/operate/runbooks.md#trimaranpeerbehind"
   - alert: TrimaranDamaged
@@ -85,9 +100,10 @@ groups:
       action: "Check the log of trimaran backup run, and start it again"
       runbook: "docs/operate/runbooks.md#trimaranbackupoverdue"
   - alert: TrimaranNotScrubbed
+    # A replica that is new, or has moved away, does not count.
     expr: >
       max_over_time(trimaran_scrub_ended_seconds[3d]) < time() - 3 * 86400
-      and on (job, instance) trimaran_info offset 3d
+      and trimaran_scrub_ended_seconds and trimaran_scrub_ended_seconds offset 3d
     for: 1h
     labels: {severity: warning}
     annotations:
@@ -113,7 +129,7 @@ groups:
 
   # --- capacity and performance ---
   - alert: TrimaranLittleRoom
-    expr: trimaran_room_bytes < 1073741824
+    expr: min without (shard) (trimaran_room_bytes) < 1073741824
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -121,7 +137,9 @@ groups:
       action: "Drain or purge queues, or add disk space"
       runbook: "docs/operate/runbooks.md#trimaranlittleroom"
   - alert: TrimaranRoomEndsWithinADay
-    expr: predict_linear(trimaran_room_bytes[6h], 86400) < 0 and on (job, instance) trimaran_info offset 6h
+    expr: >
+      min without (shard)
+      (predict_linear(trimaran_room_bytes[6h], 86400) and trimaran_room_bytes and trimaran_room_bytes offset 6h) < 0
     for: 1h
     labels: {severity: warning}
     annotations:
@@ -137,10 +155,14 @@ groups:
       action: "Check for other writers on that disk, and whether it is throttled or network-attached"
       runbook: "docs/operate/runbooks.md#trimaranslowdisk"
   - alert: TrimaranLeaderWanders
-    expr: sum by (job) (increase(trimaran_elections_total{step="won"}[15m])) > 3
+    # The handovers that spread the leaders of data shards over the nodes do not count.
+    expr: >
+      (sum by (job, shard) (increase(trimaran_elections_total{step="won"}[15m]))
+      - sum by (job, shard) (increase(trimaran_handovers_total{cause="balance"}[15m]))
+      or sum by (job, shard) (increase(trimaran_elections_total{step="won"}[15m]))) > 3
     labels: {severity: warning}
     annotations:
-      summary: "More than three leader elections in 15 minutes"
+      summary: "More than three leader elections in 15 minutes{{ with $labels.shard }} in shard {{ . }}{{ end }}"
       action: "Look for stalls in trimaran_event_loop_lag_seconds and trimaran_commit_seconds"
       runbook: "docs/operate/runbooks.md#trimaranleaderwanders"
   - alert: TrimaranCoreFull
@@ -182,9 +204,9 @@ groups:
       action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }}"
       runbook: "docs/operate/runbooks.md#trimarangivenup"
   - alert: TrimaranGivenUpElsewhere
-    # Only the first 500 queues by name have per-queue metrics.
+    # Only the first 500 queues of each shard have per-queue metrics.
     expr: >
-      increase(max by (job) (trimaran_given_up_total)[1h:1m]) > 0
+      sum by (job) (increase(max by (job, shard) (trimaran_given_up_total)[1h:1m])) > 0
       unless on (job) increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:

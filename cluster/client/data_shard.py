@@ -105,7 +105,7 @@ class DataShardClient(ClusterClient):
         link = self._links.of(name)
         if link is None or link.report is None or time.monotonic() - link.heard_s >= STALE_S:
             return "this node's replica does not respond"
-        return link.report.trouble or (None if link.report.has_quorum else self._no_majority)
+        return link.report.trouble or (None if link.report.has_quorum else "its replica cannot reach a majority")
 
     def replicas_by_node(self, addresses: Mapping[str, str], settled: Collection[str]) -> list[NodeStatus]:
         """Return the status of the replicas in `addresses`, each under the name of its node.

@@ -7,7 +7,9 @@ from unittest.mock import patch
 from prometheus_client.core import Metric
 
 from tests.api.fake_client import gateway
-from trimaran.api.admin import metrics
+from tests.shards.offline import sharded_gateway
+from trimaran.api.admin.metrics import routes as metrics
+from trimaran.api.admin.metrics.node import node_metrics
 from trimaran.api.openapi.examples import EXAMPLES, Example
 
 
@@ -34,9 +36,9 @@ def metric_families() -> list[Metric]:
     """Return the metric families of one scrape. Unlike its text, they have label names even without samples."""
     with patch.object(metrics, "render", wraps=metrics.render) as render:
         asyncio.run(_scrape())
-    return list(render.call_args.args[0].collect())
+    return list(node_metrics(render.call_args.args[0]))
 
 
 async def _scrape() -> None:
-    async with gateway() as node, node.http.get("/metrics") as response:
+    async with sharded_gateway() as (node, _), node.http.get("/metrics") as response:
         response.raise_for_status()

@@ -20,7 +20,9 @@ class Scenario(NamedTuple):
 
 
 def _nodes(metric: str, *values: str) -> dict[str, str]:
-    return {f'{metric}{{job="trimaran",instance="{node}"}}': each for node, each in zip("abc", values, strict=False)}
+    return {
+        f'{metric}{{job="trimaran",instance="{node}"}}': each for node, each in zip("abcdefghij", values, strict=False)
+    }
 
 
 A: dict[str, str] = {"instance": "a"}
@@ -33,7 +35,77 @@ _REQUESTS = 'trimaran_http_requests_total{{job="trimaran",instance="a",gateway="
 
 _STUCK = '{}{{job="trimaran",instance="{}",{}}}'
 
+
+def _of_shard(shard: int, metric: str, *values: str, more: str = "") -> dict[str, str]:
+    return {name[:-1] + f',shard="{shard}"{more}}}': each for name, each in _nodes(metric, *values).items()}
+
+
 SCENARIOS = (
+    Scenario(
+        "shard 2 has an election, and later no leader; then shard 0 has none while shard 1 has one",
+        "10s",
+        _of_shard(2, "trimaran_has_leader", "1x10 0 1x20 0x200", "1x10 0 1x20 0x200")
+        | _of_shard(1, "trimaran_has_leader", "0x200", "1x200")
+        | _of_shard(0, "trimaran_has_leader", "1x80 0x120")
+        | _of_shard(0, "trimaran_leader", "1x80 0x120")
+        | _of_shard(1, "trimaran_leader", "0x200", "1x200"),
+        {
+            ("2m", "TrimaranShardUnavailable"): [],
+            ("10m", "TrimaranNoLeader"): [],
+            ("20m", "TrimaranShardUnavailable"): [{"shard": "2"}],
+            ("20m", "TrimaranNoLeader"): [{}],
+        },
+    ),
+    Scenario(
+        "of ten nodes, two are learners; two voters fail, and then a third",
+        "1m",
+        _nodes("up", *["1x60"] * 7, "1x29 0x30", "0x60", "0x60")
+        | _nodes("trimaran_ready", *["1x60"] * 7, "1x29 stale")
+        | _of_shard(0, "trimaran_role", "1x60", "1x60", more=',role="learner"')
+        | _of_shard(1, "trimaran_role", "1x60", "1x60", "1x60", more=',role="learner"'),
+        {("20m", "TrimaranBareMajority"): [], ("50m", "TrimaranBareMajority"): [{}]},
+    ),
+    Scenario(
+        "a replica of shard 1 stops, and the nodes of shard 2 cannot reach each other's shard ports",
+        "1m",
+        _of_shard(1, "trimaran_shard_voters", "3x60")
+        | _of_shard(1, "trimaran_shard_ready_voters", "3x29 2x30")
+        | _of_shard(1, "trimaran_replica_up", "1x60", "1x29 0x30")
+        | _of_shard(1, "trimaran_peer_connected", "1x29 0x30")
+        | _of_shard(2, "trimaran_peer_connected", "0x60")
+        | _of_shard(3, "trimaran_shard_voters", "1x60")
+        | _of_shard(3, "trimaran_shard_ready_voters", "1x60"),
+        {
+            ("20m", "TrimaranBareMajority"): [],
+            ("50m", "TrimaranBareMajority"): [{"shard": "1"}],
+            ("50m", "TrimaranNodeDown"): [{"instance": "b", "shard": "1"}],
+            ("50m", "TrimaranNodesApart"): [{"shard": "2"}],
+        },
+    ),
+    Scenario(
+        "two shards share a full disk, elect leaders and are rebalanced; the smaller one gets a dead letter",
+        "1m",
+        _of_shard(1, "trimaran_room_bytes", "5x60")
+        | _of_shard(2, "trimaran_room_bytes", "5x60")
+        | _of_shard(1, "trimaran_elections_total", "0x20 2x40", more=',step="won"')
+        | _of_shard(2, "trimaran_elections_total", "0x20 4x40", more=',step="won"')
+        | _of_shard(2, "trimaran_handovers_total", "0x20 2x40", more=',cause="balance"')
+        | _of_shard(1, "trimaran_given_up_total", "500x60")
+        | _of_shard(2, "trimaran_given_up_total", "0x20 1x40"),
+        {
+            ("25m", "TrimaranLittleRoom"): [A],
+            ("25m", "TrimaranLeaderWanders"): [],
+            ("25m", "TrimaranGivenUpElsewhere"): [{}],
+        },
+    ),
+    Scenario(
+        "on an old node, one replica has moved away, and another is new",
+        "1h",
+        _nodes("trimaran_info", "1x100")
+        | _of_shard(1, "trimaran_scrub_ended_seconds", "0x30 stale")
+        | _of_shard(2, "trimaran_scrub_ended_seconds", "_x90 0x10"),
+        {("98h", "TrimaranNotScrubbed"): []},
+    ),
     Scenario(
         "a group is blocked and a message fails, briefly and then across a leader change; a schedule recovers",
         "1m",

@@ -18,6 +18,7 @@ from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask, receipts, send
 from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
+from tests.shards.offline import sharded_gateway
 from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
 from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
 from trimaran.api.overview.problems import BACKLOG_AGE_MS
@@ -78,9 +79,34 @@ async def scraped(monkeypatch: pytest.MonkeyPatch) -> list[Sample]:
             return [each for family in text_string_to_metric_families(await answer.text()) for each in family.samples]
 
 
-def test_dashboards_use_only_existing_metrics_and_labels(scraped: list[Sample]) -> None:
+@pytest.fixture
+async def sharded() -> list[Sample]:
+    """The metrics of a node in a cluster with four shards."""
+    async with sharded_gateway() as (node, _), node.http.get("/metrics") as answer:
+        return [each for family in text_string_to_metric_families(await answer.text()) for each in family.samples]
+
+
+def test_dashboards_add_up_the_shards(sharded: list[Sample], tmp_path: Path) -> None:
+    series = {}
+    for sample in sharded:
+        labels = "".join(f',{name}="{value}"' for name, value in sample.labels.items())
+        is_down = (sample.name, sample.labels.get("shard")) == ("trimaran_has_leader", "3")
+        series[f'{sample.name}{{job="trimaran",instance="a"{labels}}}'] = f"{0 if is_down else sample.value:f}+0x5"
+    series['trimaran_info{job="trimaran",instance="b"}'] = "1x5"
+    series['trimaran_leader{job="trimaran",instance="b",shard="2"}'] = "1x5"
+    series['trimaran_queues{job="trimaran",instance="b",shard="2"}'] = "1x5"
+    expected: list[tuple[str, str, float | None]] = [
+        (query_of(OVERVIEW, "Leader"), "5m", 1),
+        (query_of(OVERVIEW, "Shards down"), "5m", 1),
+        (f"count({query_of(OVERVIEW, 'Free space')})", "5m", 1),
+        (dict(QUERIES)["all"], "5m", 2),
+    ]
+    evaluate(tmp_path, series, expected)
+
+
+def test_dashboards_use_only_existing_metrics_and_labels(scraped: list[Sample], sharded: list[Sample]) -> None:
     labels = defaultdict[str, set[str]](lambda: {"job", "instance"})
-    for sample in scraped:
+    for sample in scraped + sharded:
         labels[sample.name] |= sample.labels.keys()
     variables = [("{{" + label + "}}", series) for board in DASHBOARDS for label, series in board.variables.items()]
     alerts = [(alert["annotations"]["summary"], alert["expr"]) for alert in ALERTS.values()]

@@ -69,7 +69,7 @@ class _Connection:
             case wire.ResyncRequest():
                 return wire.ResyncResponse(number)
         report = self._router.client_of(self._shard).reports()[self._name]
-        peers = {each.name: PeerMetrics(True, 7) for each in report.members if each.name != self._name}
+        peers = {each.name: PeerMetrics(True, 7, 50) for each in report.members if each.name != self._name}
         role, queues = "leader" if report.serving else "follower", queue_count(state.store)
         metrics = ShardMetrics(ProcessMetrics(), ReplicaMetrics(), peers, role, queues=queues, clock_ms=state.now_ms)
         return wire.MetricsResponse(number, metrics, {})

@@ -73,11 +73,11 @@ async def test_cluster_without_shards_has_no_new_series_or_fields() -> None:
         samples = await scrape(node)
         assert not [each for each in samples if "shard" in each.labels or "shard" in each.name]
         assert samples.by("trimaran_handovers_total", "cause").keys() == {"stop", "removal", "damage", "no_room"}
-        cluster = (await ask(node, "GET", "/v1/cluster")).body
+        cluster = (await ask(node, "GET", "/v1/cluster")).document
         assert "shards_changing" not in cluster
         assert "replicas" not in cluster["shards"][0]
-        assert (await ask(node, "GET", "/v1/cluster/digest")).body.keys() == {"node", "shards"}
-        assert (await ask(node, "POST", "/v1/cluster/scrub")).body.keys() == {"asked_ms"}
+        assert (await ask(node, "GET", "/v1/cluster/digest")).document.keys() == {"node", "shards"}
+        assert (await ask(node, "POST", "/v1/cluster/scrub")).document.keys() == {"asked_ms"}
 
 
 async def test_metrics_cover_own_replicas_all_leaders_and_the_queues_of_led_shards(sharded: Sharded) -> None:
@@ -119,7 +119,7 @@ async def test_outage_of_a_shard_is_named_and_leaves_the_node_ready(sharded: Sha
     assert listed.headers["Trimaran-Staleness-Ms"] == "unknown"
     assert _state(router) == "ready: leader; leads data shards: 1; shard 2: this node's replica does not respond"
     readings = Readings(lambda path: None)
-    readings.cluster = (await ask(node, "GET", "/v1/cluster")).body
+    readings.cluster = (await ask(node, "GET", "/v1/cluster")).document
     readings.problems = {"problems": [], "more": {}}
     assert "may be missing below: 2   shard 1: n1 leads" in draw(readings, View(), 80, None)[1].plain
 
@@ -173,7 +173,7 @@ async def test_rollout_waits_for_own_replicas_but_not_for_other_shards_or_disk_s
     router.report("n1.2.2", trouble="this replica is catching up")
     assert await readiness(node, "rollout") == ["shard 2: this replica is catching up"]
     router.report("n1.2.2", has_quorum=False)
-    assert await readiness(node, "rollout") == ["shard 2: shard 2 has no majority that this node can reach"]
+    assert await readiness(node, "rollout") == ["shard 2: its replica cannot reach a majority"]
     router.report("n1.2.2")
     router.report("n2", map_version=MAP.version + 1)
     assert await readiness(node, "rollout") == ["this node is reading the shard map"]
