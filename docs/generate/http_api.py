@@ -59,7 +59,9 @@ def blocks() -> list[str]:
     described = document(ROUTES)
     sections: dict[str, list[Route]] = {heading: [] for heading in (*_SECTIONS.values(), _OTHERS)}
     for route in ROUTES:
-        sections[_SECTIONS.get(route.handler.__module__.rpartition(".")[2], _OTHERS)].append(route)
+        sections[_SECTIONS.get(route.handler.__module__.removesuffix(".routes").rpartition(".")[2], _OTHERS)].append(
+            route
+        )
     examples: dict[tuple[str, str], Example] = {}
     for example in (*OPERATOR_EXAMPLES, *live.examples()):
         key = example.method.upper(), template(example.path, ROUTES)

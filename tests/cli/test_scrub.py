@@ -74,3 +74,25 @@ def test_scrub_wait_times_out(answers: list[list[dict[str, Any]]], capsys: pytes
     answers += [[node("n1", 0)], [node("n1", 0)]]
     assert run(["scrub", "--timeout-s", "-1"]) == 1
     assert "n1 did not finish within" in capsys.readouterr().err
+
+
+def test_scrub_waits_for_each_shard_by_its_own_clock_and_names_the_shard(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def cluster(began_ms: int, **more: Any) -> dict[str, Any]:
+        shards = [{"shard": 1, "replicas": [node("n1", began_ms, **more)]}, {"shard": 2, "replicas": [node("n1", 0)]}]
+        return {"nodes": [node("n1", REQUESTED_MS)], "shards": [{"shard": 0}, *shards]}
+
+    started = {"shards": [{"shard": 1, "asked_ms": 5000}], "failures": [{"shard": 2, "cause": "no leader is known"}]}
+    found = cluster(5000, disagreement="all differ", ailing={"n2.1.7": "a bad page"})
+    responses = [cluster(0), {"asked_ms": REQUESTED_MS, **started}, cluster(4999), found]
+    monkeypatch.setattr(cli_scrub.Client, "request", lambda *_: responses.pop(0))
+    monkeypatch.setattr(cli_scrub, "POLL_S", 0)
+    assert run(["scrub"]) == 1
+    output = capsys.readouterr()
+    assert output.out.split()[:2] == ["shard", "node"]
+    assert output.err.splitlines() == [
+        "trimaran: shard 1: all differ. To resolve it: trimaran cluster resync --shard 1",
+        "trimaran: shard 1: n2 is damaged: a bad page",
+        "trimaran: shard 2 was not verified: no leader is known",
+    ]

@@ -146,3 +146,35 @@ def test_upgrade_finish_may_be_repeated(script, capsys):
     script.answers = [cluster(*three()["nodes"], level=8)]
     assert run(["cluster", "upgrade", "finish"]) == 0
     assert (capsys.readouterr().out, script.writes) == ("level 8\n", [])
+
+
+def with_shard(*replicas, leader="n1", **fields):
+    whole = cluster(*(member(f"n{number}") for number in range(1, 6))) | fields
+    whole["shards"].append({"shard": 2, "leader": leader, "replicas": list(replicas)})
+    return whole
+
+
+def test_may_stop_waits_for_the_data_replicas_of_the_previous_node(script, capsys):
+    def n3_holds(index):
+        return with_shard(member("n1", held_index=900), member("n2"), member("n3", held_index=index))
+
+    script.answers = [n3_holds(899)]
+    assert run(["cluster", "may-stop", "n2"]) == 1
+    assert "shard 2: n3 is catching up (entry 899 of 900)" in capsys.readouterr().err
+    assert run(["cluster", "may-stop", "n4"]) == 0, "it has no replica of that shard"
+    script.answers = [n3_holds(5), n3_holds(900)]
+    assert run(["cluster", "may-stop", "n2", "--wait", "1m"]) == 0
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (with_shard(*three()["nodes"], leader=None), "shard 2: no leader is known"),
+        (with_shard(*three()["nodes"], shards_changing=True), "the shards are being changed"),
+        (with_shard(member("n1"), member("n2")), "cannot stop without an outage of shard 2"),
+    ],
+)
+def test_may_stop_refuses_for_a_shard_that_is_down_changing_or_too_small(script, capsys, answer, reason):
+    script.answers = [answer]
+    assert run(["cluster", "may-stop", "n2"]) == 1
+    assert reason in capsys.readouterr().err

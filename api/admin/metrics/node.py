@@ -12,7 +12,7 @@ from trimaran.api.admin.metrics.processes import process_metrics, request_metric
 from trimaran.api.admin.metrics.queues import queue_metrics
 from trimaran.api.admin.metrics.replicas import position_metrics, replica_metrics, scrub_metrics, up_metrics
 from trimaran.api.admin.metrics.scrape import ReplicaScrape, Scrape
-from trimaran.api.admin.shards.formats import ChangeOut
+from trimaran.api.admin.shards.formats import ShardChangeOut
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 
 
@@ -81,7 +81,7 @@ def _voters(replicas: list[NodeStatus]) -> Iterator[Metric]:
     )
 
 
-def _change(change: ChangeOut) -> Iterator[Metric]:
+def _change(change: ShardChangeOut) -> Iterator[Metric]:
     yield gauge(
         "trimaran_shard_tasks",
         "Splits, assignments and moves that are in progress or planned.",

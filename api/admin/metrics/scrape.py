@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.admin.shards.formats import ChangeOut
+from trimaran.api.admin.shards.formats import ShardChangeOut
 from trimaran.api.admin.shards.view import describe_change
 from trimaran.api.http.meter import METER
 from trimaran.api.http.request import SETTINGS
@@ -69,7 +69,7 @@ class Scrape:
     gateways: dict[str, GatewayMetrics]
     problems: Problems
     routes: Routes
-    change: ChangeOut | None
+    change: ShardChangeOut | None
     """None in a cluster that has never planned a change of its shards."""
 
     @property
