@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from trimaran.cluster.client.problems import Finding, FindingTracker, find_problems, sort_by_severity
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, _node_status
+from trimaran.cluster.client.status import NodeStatus, ShardStatus, member_status
 from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.network.wire import MemberReport
 
@@ -108,4 +108,4 @@ def test_full_disk_is_logged_once_and_so_is_its_recovery() -> None:
 def test_log_position_of_an_unreachable_node_is_unknown(silent_s: int, held_index: int | None) -> None:
     links = Mock()
     links.of.return_value.heard_s = 0
-    assert _node_status(MemberReport("n3", "c:1", True, 7), links, silent_s).held_index == held_index
+    assert member_status(MemberReport("n3", "c:1", True, 7), links, silent_s).held_index == held_index
