@@ -13,7 +13,8 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.problems import problem_out
 from trimaran.cluster.client.problems import BEHIND_ENTRIES, sort_by_severity
-from trimaran.cluster.client.status import NodeStatus, Status
+from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.raft.membership import VOTERS_MAX
 
 RESOURCES_TIMEOUT_MS = 500
 """How long the page waits for the nodes' disk and memory figures. It must open quickly when a node hangs."""
@@ -24,22 +25,38 @@ async def show(visit: Visit) -> web.Response:
     client = visit.request.app[CLIENT]
     problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
     resources = await client.resources(timeout_ms=RESOURCES_TIMEOUT_MS)
+    cluster = client.status()
     return await visit.render(
         "cluster.html",
         problems=problems,
         resources=resources,
         meter=visit.request.app[METER],
-        stoppable=stoppable_nodes(client.status()),
+        stoppable=stoppable_nodes(cluster),
+        replicas=_replicas_by_node(cluster),
+        voters_max=VOTERS_MAX,
     )
 
 
 def stoppable_nodes(cluster: Status) -> set[str]:
-    """Return the nodes that are safe to stop individually: a majority of the voters is healthy and current without
-    them.
+    """Return the nodes that are safe to stop individually: each of their shards keeps a majority of healthy and current
+    voters without them.
     """
-    voters = [node for node in cluster.nodes if node.role == "voter"]
-    healthy = {node.name for node in voters if _is_healthy(node, cluster.shards[0].commit_index)}
-    return {node.name for node in cluster.nodes if 2 * len(healthy - {node.name}) > len(voters)}
+    stoppable = {node.name for node in cluster.nodes}
+    for shard in cluster.shards:
+        replicas = cluster.replicas_of(shard.shard)
+        voters = [each for each in replicas if each.role == "voter"]
+        healthy = {each.name for each in voters if _is_healthy(each, shard.commit_index)}
+        stoppable -= {each.name for each in replicas if 2 * len(healthy - {each.name}) <= len(voters)}
+    return stoppable
+
+
+def _replicas_by_node(cluster: Status) -> dict[str, list[tuple[ShardStatus, NodeStatus]]]:
+    """Return each node's replicas of data shards."""
+    found: dict[str, list[tuple[ShardStatus, NodeStatus]]] = {}
+    for shard in cluster.shards[1:]:
+        for replica in cluster.replicas_of(shard.shard):
+            found.setdefault(replica.name, []).append((shard, replica))
+    return found
 
 
 def _is_healthy(node: NodeStatus, commit_index: int) -> bool:

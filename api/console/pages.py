@@ -20,6 +20,7 @@ from trimaran.api.console import (
     search,
     send,
     settings,
+    shards,
     sign_in,
     topics,
 )
@@ -39,6 +40,7 @@ PAGES: tuple[Page, ...] = (
     *topics.PAGES,
     *search.PAGES,
     *cluster.PAGES,
+    *shards.PAGES,
     *keys.PAGES,
     *audit_log.PAGES,
     *first_steps.PAGES,

@@ -31,6 +31,7 @@ from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow import SPANS
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -102,6 +103,11 @@ class Visit:
     def sees(self, name: str | None) -> bool:
         """Whether `name` is set, and the visitor's key covers it."""
         return name is not None and GRANT in self.request and self.request[GRANT].sees(name)
+
+    def shard_of(self, name: str) -> int:
+        """Return the data shard of a queue, or 0 if shards are not enabled."""
+        client = self.request.app[CLIENT]
+        return client.routes.shard_of(name) if isinstance(client, ShardRouter) and client.data_shards else 0
 
     @cached_property
     def level(self) -> int:
@@ -191,6 +197,7 @@ class Visit:
                 key=self.key,
                 may=self.may,
                 sees=self.sees,
+                shard_of=self.shard_of,
                 done=None if self.request.method == "POST" else CONFIRMATIONS.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,
                 idempotency_key=secrets.token_urlsafe(12),
@@ -226,7 +233,7 @@ CONFIRMATIONS = {
     "stopped": "Redrive stopped. Use Undo to return the messages that were already moved.",
     "undoing": "Undo started.",
     "scrubbing": "Scrub started. Each node's last scrub time updates when it finishes.",
-    "added": "Node added. It becomes a voter once it has caught up.",
+    "added": "Node added. It is a learner until it has caught up, and for as long as eight other nodes vote.",
     "removed": "Node removed. It no longer serves requests, so stop its process.",
     "revoked": "Key revoked.",
     "paused": "Schedule paused.",
@@ -281,7 +288,9 @@ def _handler(
                 if error.outcome == "unknown"
                 else "Nothing was changed. Try again."
             )
-            context = {"title": "The cluster is unavailable", "detail": f"{error.detail}.", "remedy": remedy}
+            is_partial = any(shard.leader for shard in request.app[CLIENT].status().shards[1:])
+            title = "Part of the cluster is unavailable" if is_partial else "The cluster is unavailable"
+            context = {"title": title, "detail": f"{error.detail}.", "remedy": remedy}
             return await visit.render("error.html", 503, problem=context)
 
     return handle

@@ -83,6 +83,12 @@ class FakeClient(ShardRouter):
         self._submit_release = None
         self.layout, self.data_shards, self.routes, self._node = Layout(), {}, Routes(()), "n1"
 
+    def leader_report(self) -> None:
+        return None
+
+    def replica_statuses(self) -> dict[str, NodeStatus]:
+        return {node.name: node for node in self.status().nodes}
+
     def reports(self) -> dict[str, Report]:
         return {}
 

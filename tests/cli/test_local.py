@@ -164,6 +164,18 @@ async def test_local_exits_with_an_error_if_a_port_is_in_use(local: Local, tmp_p
     assert f"port {local.port} is in use".encode() in complained
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("local", [3], indirect=True)
+async def test_local_suggests_a_remedy_for_the_data_of_another_number_of_nodes(local: Local) -> None:
+    await local.started()
+    local.process.terminate()
+    await asyncio.to_thread(local.process.wait, 20)
+    local.argv[local.argv.index("--nodes") + 1] = "1"
+    local.start()
+    assert await asyncio.to_thread(local.process.wait, 90) == 1
+    assert "choose another --data, or add --fresh" in local.output.read_text()
+
+
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_local_keeps_data_between_runs_unless_started_fresh(local: Local) -> None:
     def queues() -> object:

@@ -30,6 +30,7 @@ PAGES = (
     "/topics",
     "/topics/t?try=yes",
     "/cluster",
+    "/shards",
     "/access",
     "/first-steps",
     "/changes",

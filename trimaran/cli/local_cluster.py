@@ -111,13 +111,15 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
         return 1
     for node in cluster if fresh else ():
         shutil.rmtree(data / node.name, ignore_errors=True)
-    stopping = asyncio.Event()
+    has_data, stopping = (data / cluster[0].name).exists(), asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
     try:
         for node in cluster:
             await node.start()
         if not await wait_until_ready(cluster, stopping):
+            if has_data and not stopping.is_set():
+                print_stderr(f"If {data} is from a run with other --nodes, choose another --data, or add --fresh.")
             return 0 if stopping.is_set() else 1
         placement = await _create_shards(cluster, shards, stopping) if shards else []
         if not stopping.is_set():
