@@ -98,7 +98,7 @@ class Gathering(NamedTuple):
                 return await self._quotas()
 
     async def _part(self, shard: int, query: Listing) -> Outcome | None:
-        return await self.ask(shard, ListPart(self.steps, query))
+        return await self.ask(shard, ListPart(self.steps, query, shard))
 
     async def _list(self, query: ListQueues | ListTopics | ListSchedules) -> Outcome:
         """Merge one page of each shard, up to the smallest last name of a page that has a continuation."""

@@ -39,6 +39,8 @@ def is_misrouted(state: State, query: Query) -> bool:
         return not ownership.owns_all(names)
     if type(query) is not ListPart and type(query) not in _LISTINGS:
         return False
+    if type(query) is ListPart and query.shard not in (None, ownership.placement.shard):
+        return True
     known_steps = query.steps if type(query) is ListPart else 0
     return known_steps < len(ownership.placement.steps) + ownership.is_fenced
 

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.api.fake_client import Gateway, gateway
+from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.shards.offline import MAP, REPLICAS, STEPS, OfflineRouter, sharded_gateway
 from trimaran.api.admin.metrics import routes
@@ -147,6 +147,21 @@ async def test_queue_is_exported_once_in_every_phase_of_a_split(sharded: Sharded
     parent._apply(EndSplit(4, 1, steps))
     router.wait_for_map = decide  # the gateway learns of the split only during the scrape
     assert (await scrape(node)).by("trimaran_queue_bytes", "queue").keys() == {"audit"}
+
+
+async def test_list_waits_until_a_new_shard_has_taken_on_its_names(sharded: Sharded) -> None:
+    node, router = sharded
+    child = router.states[3] = FakeClient()
+    for operation in (EndSplit(1, 1, STEPS[:2]), PutQueue("shop", QueueSettings())):
+        child._apply(operation)
+    for operation in (BeginSplit(3, STEPS[:2], ("shop*",)), Fence(3)):
+        child._apply(operation)
+
+    async def end_split(version: int, timeout_s: float) -> None:
+        child._apply(EndSplit(3, 3, STEPS))
+
+    router.wait_for_map = end_split
+    assert [each["queue"] for each in (await ask(node, "GET", "/v1/queues"))["queues"]] == ["billing", "mail", "shop"]
 
 
 async def test_failed_plan_is_a_metric_and_a_note_but_no_warning(sharded: Sharded) -> None:

@@ -126,7 +126,7 @@ async def _read_data_replica(name: str, client: ClusterClient, timeout_ms: int) 
 
 
 async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues, timeout_ms: int) -> bool:
-    """Read a leader's queues into `replica`. Return False if the shard is ahead of this gateway's map."""
+    """Read a leader's queues into `replica`. Return False if the shard is in the middle of a split."""
     replica.queues, after = [], ""
     if not replica.is_leader or replica.is_copy or (replica.shard == 0 and router.data_shards):
         return True
@@ -135,14 +135,14 @@ async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: List
         page = msgspec.structs.replace(wanted, after=after)
         try:
             response = await router.read_local_in(
-                replica.shard, ListPart(steps, page) if steps else page, timeout_ms=timeout_ms
+                replica.shard, ListPart(steps, page, replica.shard) if steps else page, timeout_ms=timeout_ms
             )
         except ClusterError:
             break
         outcome = response.outcome
         if not isinstance(outcome, QueueList) or not outcome.queues:
             return not (isinstance(outcome, Refused) and outcome.code == MOVED)
-        # A new shard lists its parent's queues until it has adopted its own names.
+        # A shard that is behind this gateway's map still lists the queues that have left it.
         replica.queues += [each for each in outcome.queues if routes.shard_of(each.queue) == replica.shard]
         after = outcome.queues[-1].queue
     del replica.queues[QUEUES_MAX:]

@@ -101,6 +101,8 @@ class ListPart(Returns[Any], frozen=True, tag=operation_tag):
     steps: int
     """The number of steps in the gateway's map."""
     query: Listing
+    shard: int | None = None
+    """The shard that the gateway expects. Until `EndSplit`, a new shard still has the names of its parent."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
