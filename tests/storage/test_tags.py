@@ -32,4 +32,4 @@ def test_every_operation_declares_an_outcome_that_can_be_decoded():
     for operation in get_args(AnyOperation):
         (declared,) = get_args(operation.__orig_bases__[0])
         name = getattr(declared, "__forward_arg__", None) or declared.__name__
-        assert name in OUTCOME_TAGS or operation.__name__ == "Keyed", operation
+        assert name in OUTCOME_TAGS or operation.__name__ in ("Keyed", "ListPart"), operation

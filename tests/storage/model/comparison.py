@@ -301,6 +301,8 @@ class ModelComparison(RuleBasedStateMachine):
         assert isinstance(known, AccessKeyList)
         assert known.keys == sorted(self.model.access_keys.known.values(), key=lambda key: key.id)
         assert dead_lettered_count(self.stores[0]) == self.model.given_up
+        links = {keys.read_link(key) for key, _ in self.stores[0].scan(keys.LINKS)}
+        assert links == self.model.links.pairs | {(other, name) for name, other in self.model.links.pairs}
         for name in NAMES:
             self.compare_queue(self.stores[0], name)
         self.compare_schedules(self.stores[0])

@@ -16,6 +16,7 @@ from tests.storage.model.access_keys import AccessKeys
 from tests.storage.model.filter_indexes import Indexing
 from tests.storage.model.idempotency import IdempotencyRecords
 from tests.storage.model.lifetimes import Lifetimes
+from tests.storage.model.links import Links
 from tests.storage.model.quotas import Quotas
 from tests.storage.model.receiving import Receiving
 from tests.storage.model.redrive import Redrives
@@ -74,6 +75,7 @@ class Naive:
         self.quotas = Quotas(self)
         self.redrives = Redrives(self)
         self.indexing = Indexing(self)
+        self.links = Links(self)
         self.access_keys = AccessKeys(self, access_keys_max)
 
     # --- dispatch ---
@@ -98,6 +100,12 @@ class Naive:
         return session.outcomes[seq]
 
     def do(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
+        outcome = self.dispatch(operation, bodies, actual)
+        if not isinstance(outcome, Refused):
+            self.links.succeeded(operation)
+        return outcome
+
+    def dispatch(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
         match operation:
             case Keyed():
                 return self.keyed(operation, bodies, actual)
@@ -201,7 +209,7 @@ class Naive:
     def transact(self, operation: Transaction, bodies: list[Body]) -> Outcome:
         """Apply the steps in order, and restore a copy of the previous state if one is refused."""
         before, seen, outcomes = copy.deepcopy(self.queues), dict(self.registrations.known), []
-        given_up = self.given_up
+        given_up, pairs = self.given_up, self.links.pairs
         rest = list(bodies)
         for number, step in enumerate(operation.steps):
             mine = [rest.pop(0) for _ in range(step.count)] if isinstance(step, Send) else []
@@ -210,6 +218,7 @@ class Naive:
                 outcome = Refused(refusals.STALE_RECEIPT, stale=outcome.stale)
             if isinstance(outcome, Refused):
                 self.queues, self.registrations.known, self.given_up = before, seen, given_up
+                self.links.pairs = pairs
                 return Refused(outcome.code, outcome.limit, outcome.position, number, outcome.detail, outcome.stale)
             assert isinstance(outcome, Sent | Settled)
             outcomes.append(outcome)
@@ -432,6 +441,7 @@ class Naive:
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.rank = rank(destination.settings, kept.priority, self.now_ms)
         self.arrive(destination, moved)
+        self.links.join(*(name for name, each in self.queues.items() if each is queue or each is destination))
         destination.activity.use(self.now_ms)
         self.remove(queue, message, "moved", why)
         return moved
@@ -507,6 +517,7 @@ class Naive:
                 queue.touch(group, now_ms)
             queue.dedups = {dedup: known for dedup, known in queue.dedups.items() if known[1] > now_ms}
         self.queues = {name: queue for name, queue in self.queues.items() if not queue.activity.deletes(queue, now_ms)}
+        self.links.drop_deleted()
         self.indexing.due()
         self.keys.due()
         silent = [
