@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from heapq import nlargest
+from itertools import accumulate
 from math import gcd
 
 from trimaran.cluster.shards import tasks
@@ -36,6 +39,7 @@ class Planner:
         self._rate = max(RATE_MIN, sum(family.messages_per_s for family in families))
         self._bytes = max(BYTES_MIN, sum(family.stored_bytes for family in families))
         self._queues = max(1, sum(family.queues for family in families))
+        self._weights = {shard: self._weight(each) for shard, each in self._families.items()}
 
     def add(self, task: Task) -> None:
         """Append a task."""
@@ -52,7 +56,7 @@ class Planner:
         counts, load = self._replica_counts(), dict.fromkeys(self._spare_bytes, 0.0)
         for shard in self.shard_map.shards:
             for node in load.keys() & tasks.nodes_of(self.shard_map, shard):
-                load[node] += self._weight(self._families.get(shard, ()))
+                load[node] += self._weights.get(shard, 0.0)
 
         def rank(node: str) -> tuple[int, float, int, str]:
             return counts[node], load[node], -(self._spare_bytes[node] >> 30), node
@@ -62,7 +66,7 @@ class Planner:
     def enable(self, nodes: Sequence[str] = ()) -> None:
         """Plan the first split, unless shards are enabled already."""
         if not self.shard_map.shards:
-            self._families = {1: self._families.get(0, [])}
+            self._families, self._weights = {1: self._families.get(0, [])}, {1: self._weights.get(0, 0.0)}
             self.add(Task("split", 0, 1, (ALL_QUEUES,), tuple(nodes) or self.emptiest()))
 
     def drain(self, node: str) -> None:
@@ -91,7 +95,7 @@ class Planner:
         for shard, count in parts.items():
             for part in self._partition(self._families.get(shard, []), count)[1:]:
                 self._split(shard, part)
-        for node in self._replica_counts().keys() - self._spare_bytes.keys():
+        for node in sorted(self._replica_counts().keys() - self._spare_bytes.keys()):
             self.drain(node)
         for shard in self.shard_map.shards:
             while len(holders := tasks.nodes_of(self.shard_map, shard)) < min(REPLICAS, len(self._spare_bytes)):
@@ -120,29 +124,30 @@ class Planner:
         return parts
 
     def _partition(self, families: list[Family], count: int) -> list[list[Family]]:
-        """Cut families into `count` parts of similar weight, or fewer. The first part stays in its shard."""
+        """Cut families into `count` parts of similar weight. The first part stays in its shard."""
         parts = [[each for each in families if not is_movable(each)], *([] for _ in range(count - 1))]
-        weights, share = [self._weight(part) for part in parts], self._weight(families) / count
-        movable = sorted(filter(is_movable, families), key=lambda family: -self._weight([family]))
-        is_scattered = len(movable) <= SCATTERED_MAX
-        heavy = [each for each in movable if is_scattered or self._weight([each]) > share / 10]
-        for family in heavy:
+        weights, total = [self._weight(part) for part in parts], self._weight(families)
+        movable = {each: self._weight([each]) for each in sorted(filter(is_movable, families))}
+        share = _share(total, count, [weights[0], *movable.values()])
+        light = {each: weight for each, weight in movable.items() if weight <= share / 10}
+        light = light if len(movable) > SCATTERED_MAX else {}
+        for family in sorted((each for each in movable if each not in light), key=lambda each: -movable[each]):
             lightest = weights.index(min(weights))
             parts[lightest].append(family)
-            weights[lightest] += self._weight([family])
-        position = 0
-        for family in sorted(movable[len(heavy) :]):
-            while position < count - 1 and weights[position] + self._weight([family]) / 2 > share:
-                position += 1
-            parts[position].append(family)
-            weights[position] += self._weight([family])
-        return [parts[0], *filter(None, parts[1:])]
+            weights[lightest] += movable[family]
+        share = _share(total, count, weights)
+        ends, position = list(accumulate(max(0.0, share - weight) for weight in weights)), 0.0
+        for family, weight in light.items():
+            parts[bisect_left(ends, position + weight / 2, hi=count - 1)].append(family)
+            position += weight
+        return parts
 
     def _split(self, shard: int, part: list[Family]) -> None:
         target, leaving = tasks.next_shard(self.shard_map), {name for family in part for name in family.names}
         staying = [family for family in self._families[shard] if family.names[0] not in leaving]
         patterns = patterns_for(leaving, (name for family in staying for name in family.names))
         self._families |= {shard: staying, target: part}
+        self._weights |= {shard: self._weight(staying), target: self._weight(part)}
         self.add(Task("split", shard, target, patterns, self.emptiest()))
 
     def _evening_move(self) -> Task | None:
@@ -153,8 +158,16 @@ class Planner:
             return None
         holders = {shard: tasks.nodes_of(self.shard_map, shard) for shard in self.shard_map.shards}
         movable = [shard for shard, nodes in holders.items() if fullest in nodes and emptiest not in nodes]
-        shard = max(movable, key=lambda shard: self._weight(self._families.get(shard, ())))
+        shard = max(movable, key=lambda shard: self._weights.get(shard, 0.0))
         return Task("move", shard, nodes=(emptiest,), leaving=fullest)
+
+
+def _share(total: float, count: int, indivisible: Iterable[float]) -> float:
+    """Return the weight of each of `count` parts, apart from those that an `indivisible` weight overfills by itself."""
+    for weight in nlargest(count - 1, indivisible):
+        if weight > total / count:
+            total, count = total - weight, count - 1
+    return total / count
 
 
 def is_movable(family: Family) -> bool:

@@ -33,6 +33,7 @@ class EngineHarness(NullHost):
         tuning: Tuning | None = None,
         belong: Callable[[str | None], str] | None = None,
         contradicted: Callable[[str, str], None] | None = None,
+        is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
         self.store = store or MemoryStore()
         self.now_s = 1000.0
@@ -48,6 +49,7 @@ class EngineHarness(NullHost):
             monotonic=lambda: self.now_s,
             rng=random.Random(1),
             tuning=tuning or Tuning(),
+            is_last_entry=is_last_entry,
         )
 
     def send(self, node: str, message: Message) -> None:
