@@ -9,7 +9,7 @@ from math import inf
 import msgspec
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
-from trimaran.storage.limits import ID_END, WAIT_MS_MAX
+from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.messages import AwaitCompletion
 
 MessageRef = tuple[str, int]
@@ -59,7 +59,8 @@ class CompletionWaiters:
 
     def pop_unless(self, is_served: Callable[[str], bool]) -> list[GatewayRequest]:
         """Remove and return the requests for the queues that this shard no longer serves."""
-        return self.pop_completed({queue: [range(ID_END)] for queue in self._waiting if not is_served(queue)})
+        moved = {queue: ids for queue, ids in self._waiting.items() if not is_served(queue)}
+        return self.pop_completed({queue: [range(each, each + 1) for each in ids] for queue, ids in moved.items()})
 
     def pop_timed_out(self, now_s: float) -> list[GatewayRequest]:
         """Remove and return the requests that are past their deadline."""
