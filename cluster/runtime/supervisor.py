@@ -66,15 +66,16 @@ async def supervise(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
     running: dict[str, asyncio.subprocess.Process] = {}
-    keepers: list[asyncio.Task[int]] = []
+    keepers: list[asyncio.Task[None]] = []
+    failure: asyncio.Future[int] = loop.create_future()
     try:
         for child in children:
             running[child.name] = await _start(child)
-        keepers = [asyncio.create_task(_keep_optional(optional, stop_s))] if optional is not None else []
-        code = await _watch(running, keepers, stopping)
+        keepers = [asyncio.create_task(_keep_optional(optional, stop_s, failure))] if optional is not None else []
+        code = await _watch(running, failure, stopping)
     finally:
         on_stopping()
-        for keeper in keepers:
+        for keeper in () if failure.done() else keepers:  # after a failure, it is stopping its children already
             keeper.cancel()
         stops = (_stop(name, process, stop_s) for name, process in running.items())
         await asyncio.gather(*stops, *keepers, return_exceptions=True)
@@ -85,8 +86,11 @@ async def _start(child: Child) -> asyncio.subprocess.Process:
     return await asyncio.create_subprocess_exec(*child.argv, pass_fds=child.descriptors, preexec_fn=_ignore_ctrl_c)
 
 
-async def _keep_optional(optional: OptionalChildren, stop_s: float) -> int:
-    """Start and stop the optional children as wanted. Return an exit code only if one reports a failed disk."""
+async def _keep_optional(optional: OptionalChildren, stop_s: float, failure: asyncio.Future[int]) -> None:
+    """Start and stop the optional children as wanted, until cancelled or until one reports a failed disk.
+
+    `failure` is set before the others are stopped, because they wait for the gateways to stop too.
+    """
     keepers: dict[str, asyncio.Task[int]] = {}
     try:
         while True:
@@ -95,13 +99,16 @@ async def _keep_optional(optional: OptionalChildren, stop_s: float) -> int:
                 if keeper.cancelled():
                     del keepers[name]
                 elif keeper.done():
-                    return keeper.result()
+                    failure.set_result(keeper.result())
+                    return
                 elif name not in wanted and not keeper.cancelling():
                     keeper.cancel()
             for name in wanted.keys() - keepers.keys():
                 keepers[name] = asyncio.create_task(_keep_running(wanted[name], stop_s))
             await optional.clean_up(keepers.keys())
             await asyncio.sleep(POLL_S)
+    except Exception as error:
+        failure.set_exception(error)
     finally:
         for keeper in keepers.values():
             if not keeper.cancelling():
@@ -132,13 +139,13 @@ def _ignore_ctrl_c() -> None:
 
 
 async def _watch(
-    running: dict[str, asyncio.subprocess.Process], keepers: list[asyncio.Task[int]], stopping: asyncio.Event
+    running: dict[str, asyncio.subprocess.Process], failure: asyncio.Future[int], stopping: asyncio.Event
 ) -> int:
     exits = {asyncio.create_task(process.wait()): name for name, process in running.items()}
     stop_requested = asyncio.create_task(stopping.wait())
-    await asyncio.wait([*exits, *keepers, stop_requested], return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait([*exits, failure, stop_requested], return_when=asyncio.FIRST_COMPLETED)
     code = 0
-    for exited, name in (exits | dict.fromkeys(keepers, "a data shard")).items():
+    for exited, name in [*exits.items(), (failure, "a data shard")]:
         if exited.done() and not stop_requested.done():
             code = exited.result() if exited.result() > 0 else 1
             _log.error("a child process exited: stopping the node", process=name, code=exited.result())

@@ -317,7 +317,7 @@ def shard_ports(config: Config) -> list[int]:
         return []
     own = _address(config.raft).port, _address(config.http).port
     offered = ports or range(own[0] + 1, min(own[0] + SHARD_PORTS, PORT_MAX) + 1)
-    return [port for port in offered if port not in own]
+    return [port for port in dict.fromkeys(offered) if port not in own]
 
 
 def _check_exporter() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import cache
 from unittest.mock import patch
 
@@ -75,10 +74,9 @@ def shards() -> Shards:
 
 
 @pytest.fixture
-def small_pages() -> Iterator[None]:
-    with patch("trimaran.storage.queries.search.QUEUES_LOOKED_AT", 3):
-        with patch("trimaran.storage.queries.stuck.PAGE_BYTES", 600):
-            yield
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.storage.queries.search.QUEUES_LOOKED_AT", 3)
+    monkeypatch.setattr("trimaran.storage.queries.stuck.PAGE_BYTES", 600)
 
 
 LISTS = {
