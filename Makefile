@@ -112,9 +112,12 @@ simulate: $(VENV)/ready
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS)
 
 CHAOS ?= --runs 14 --seconds 180
+GROW ?= --runs 3 --seconds 180
 chaos: $(VENV)/ready
 	$(BIN)/python -m tests.chaos --install
 	$(BIN)/python -m tests.chaos $(CHAOS)
+	$(BIN)/python -m tests.chaos --grow $(GROW)
+	$(BIN)/python -m tests.chaos --grow --runs 1 --faults ''
 
 pictures: $(VENV)/ready
 	@$(BIN)/python -m tests.console.browser

@@ -18,6 +18,7 @@ import msgspec
 from tests.chaos.broken import BROKEN
 from tests.chaos.fault_releases import SWITCHES
 from tests.chaos.faults import FAULTS
+from tests.chaos.growth import GROWTH_FAULTS
 from tests.chaos.run import VERDICT, Plan, Verdict, print_progress, summary
 from tests.chaos.table import table
 from tests.chaos.tools import in_sandbox, install, obstacle
@@ -32,7 +33,12 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--runs", type=int, default=14)
     parser.add_argument("--seconds", type=float, default=180, help="how long each run injects faults")
     parser.add_argument("--nodes", default="3,5", help="cluster sizes to cycle through, such as 3 or 3,5")
-    parser.add_argument("--faults", default=",".join(FAULTS), help="comma-separated faults to inject")
+    parser.add_argument("--faults", help="comma-separated faults to inject; default: all that suit the run")
+    parser.add_argument(
+        "--grow",
+        action="store_true",
+        help="upgrade three nodes, grow to six, balance, and drain back; with --faults '', no request may fail",
+    )
     parser.add_argument(
         "--upgrade-every", type=int, default=3, metavar="N", help="every Nth run starts on an earlier release; 0: none"
     )
@@ -45,11 +51,14 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--table", action="store_true", help="only print a table of the results in --results")
     parser.add_argument("--install", action="store_true", help="only install the missing tools, if that can be done")
     arguments = parser.parse_args()
-    arguments.faults = tuple(kind for kind in arguments.faults.split(",") if kind)
+    known = GROWTH_FAULTS if arguments.grow else tuple(FAULTS)
+    arguments.faults = known if arguments.faults is None else tuple(filter(None, arguments.faults.split(",")))
     arguments.nodes = [int(count) for count in arguments.nodes.split(",")]
-    unknown = [kind for kind in arguments.faults if kind not in FAULTS]
+    unknown = [kind for kind in arguments.faults if kind not in known]
     if unknown:
-        parser.error(f"{unknown[0]} is not a known fault; choose from: {', '.join(FAULTS)}")
+        parser.error(f"{unknown[0]} is not a known fault; choose from: {', '.join(known)}")
+    if arguments.grow:
+        arguments.nodes, arguments.upgrade_every = [3], 1
     if set(arguments.faults) <= set(SWITCHES) and arguments.faults:
         arguments.upgrade_every = 1  # these faults occur only in upgrade runs
     return arguments
@@ -94,7 +103,7 @@ def main() -> int:
         )
         release = plan.release or WORKING_TREE.name
         print_progress(f"run {number + 1} of {arguments.runs}: seed {plan.seed}, {nodes} nodes of {release}")
-        verdict = one(plan)
+        verdict = one(plan, "tests.chaos.growth" if arguments.grow else "tests.chaos.run")
         if verdict is None:
             return 1
         verdicts.append(verdict)
@@ -105,10 +114,10 @@ def main() -> int:
     return 1 if any(verdict.violations for verdict in verdicts) else 0
 
 
-def one(plan: Plan) -> Verdict | None:
-    """Execute one run in a new sandbox. Return None if it did not finish; its output then gives the reason."""
+def one(plan: Plan, module: str) -> Verdict | None:
+    """Execute one run of `module` in a new sandbox. Return None if it did not finish; its output gives the reason."""
     directory = Path(tempfile.mkdtemp(prefix="trimaran-chaos-"))
-    argv = (sys.executable, "-m", "tests.chaos.run", msgspec.json.encode(plan).decode(), str(directory))
+    argv = (sys.executable, "-m", module, msgspec.json.encode(plan).decode(), str(directory))
     ended = subprocess.run(in_sandbox(argv), check=False)
     verdict = None
     if ended.returncode == 0:

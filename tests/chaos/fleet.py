@@ -57,6 +57,8 @@ class Fleet(Cluster):
 
     request_timeout_s = 5.0
     start_timeout_s = RECOVERY_S
+    settings: tuple[str, ...] = SETTINGS
+    disk_bytes = DISK_BYTES
 
     def __init__(
         self, directory: Path, count: int = 3, seed: str = "", broken: str = "", release: Checkout = WORKING_TREE
@@ -87,7 +89,7 @@ class Fleet(Cluster):
         place = Path("/run") / self.directory.name / name
         files = self.authority.files(name)
         tls = ("--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
-        node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", (*SETTINGS, *tls))
+        node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", (*self.settings, *tls))
         node.prefix = self.network.inside(name)
         node.environment = {"TRIMARAN_CHAOS_CLOCK": str(self._clock_file(name))}
         if self.broken:
@@ -116,7 +118,7 @@ class Fleet(Cluster):
 
     def _build(self, name: str) -> None:
         self.network.add(name)
-        self.disks[name] = Disk(self.nodes[name].directory.parent, DISK_BYTES)
+        self.disks[name] = Disk(self.nodes[name].directory.parent, self.disk_bytes)
         self.set_clock(name, 0)
 
     async def __aenter__(self) -> Fleet:
@@ -189,7 +191,8 @@ class Fleet(Cluster):
 
     async def remove_member(self, name: str) -> None:
         """Remove a node from the cluster and shut it down."""
-        self.serving.remove(name)
+        if name in self.serving:
+            self.serving.remove(name)
         await self._change(f"{name} is removed", "DELETE", name, None)
         self.down(name)
         self.disks.pop(name).destroy()

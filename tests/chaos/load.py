@@ -6,11 +6,14 @@ import asyncio
 import random
 import time
 import uuid
-from contextlib import suppress
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from itertools import count
 from typing import Any
 
-from tests.chaos.history import DIED, STALE, UNKNOWN, Delivery, History, Receiving, Sending, check
+from tests.chaos.history import ACKED, DIED, STALE, UNKNOWN, Delivery, History, Receiving, Sending, check
 from tests.chaos.streams import Stream, Streams
 from tests.processes.nodes import POLL_S, Cluster, eventually
 
@@ -34,6 +37,7 @@ CREDIT_MAX = 8
 """The largest credit of a subscription. It is small, because credit that is left after a failure excuses messages."""
 SUBSCRIPTION_IDLE_S = 1.0
 """A consumer gives up subscriptions that deliver nothing for this long."""
+HTTP_ONLY = ("receive", "publish", "transaction")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +57,10 @@ class LoadProfile:
     """The share of unfiltered receives on those queues. Draining always filters, so that filter bugs are not masked."""
     delayed_queues: tuple[str, ...] = ()
     """The queues to which most batches are sent with a delay."""
+    topics: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The standard queues of each topic. Producers publish to a topic as often as they send to a queue."""
+    forwards: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """For some queues, the standard queues that get a message in the transaction that acks a batch."""
     stream_share: float = 0.0
     """The share of attempts that use a stream. A retry may use the other transport."""
     subscribed_queues: tuple[str, ...] = ()
@@ -87,6 +95,16 @@ class _Request:
     responded_s: float = 0.0
     response: Any = None
     is_unsure: bool = False
+    is_stale: bool = False
+    """Whether a transaction was refused because a lease had expired."""
+
+
+def _message(body: str, **attributes: str) -> dict[str, Any]:
+    return {"body": body, "attributes": {"size": len(body), **attributes}}
+
+
+def _confirm(sending: Sending, request: _Request, messages: list[Any]) -> None:
+    sending.responded_s, sending.message_ids = request.responded_s, [message["message_id"] for message in messages]
 
 
 class Load:
@@ -108,6 +126,37 @@ class Load:
         self._nonempty: list[str] = []
         """While draining, the queues that still had messages at the last count. Consumers do not wait on the others."""
         self._began_s = time.monotonic()
+        self._in_flight = Counter[str]()
+        """The number of requests and subscriptions on each node."""
+        self._numbers = count()
+
+    async def prepare(self) -> None:
+        """Create the profile's queues and topics."""
+        profile, name = self.profile, self.names[0]
+        for queue in profile.queues:
+            await self.cluster.ok(name, "PUT", f"/v1/queues/{queue}", {"fifo": queue in profile.fifo_queues})
+        for topic, queues in profile.topics.items():
+            await self.cluster.ok(name, "PUT", f"/v1/topics/{topic}", {})
+            for queue in queues:
+                await self.cluster.ok(name, "PUT", f"/v1/topics/{topic}/subscriptions/{queue}", {"queue": queue})
+
+    async def avoid(self, name: str) -> None:
+        """Take a node out of `names` as a load balancer would, and wait until its requests have ended."""
+        self.names.remove(name)
+
+        async def is_idle() -> bool:
+            return not self._in_flight[name]
+
+        await eventually(is_idle, f"the requests to {name} have ended")
+
+    @contextmanager
+    def _random_node(self, rng: random.Random) -> Iterator[str]:
+        name = rng.choice(self.names)
+        self._in_flight[name] += 1
+        try:
+            yield name
+        finally:
+            self._in_flight[name] -= 1
 
     def start(self) -> None:
         self.producers = [asyncio.create_task(self._produce(f"p{n}")) for n in range(self.profile.producers)]
@@ -166,13 +215,16 @@ class Load:
         request = _Request(time.monotonic())
         key, tries = str(uuid.UUID(int=rng.getrandbits(128), version=4)), 0
         while request.response is None and time.monotonic() < request.requested_s + self.profile.retry_timeout_s:
-            name = rng.choice(self.names)
-            stream = None if what == "receive" else await self._stream(rng, name)
-            if stream is None:
-                status, response = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
-            else:
-                status, response = await stream.call(what, path.split("/")[3], document, {"idempotency_key": key})
+            with self._random_node(rng) as name:
+                stream = None if what in HTTP_ONLY else await self._stream(rng, name)
+                if stream is None:
+                    status, response = await self.cluster.call(name, "POST", path, document, Idempotency_Key=key)
+                else:
+                    status, response = await stream.call(what, path.split("/")[3], document, {"idempotency_key": key})
             request.responded_s = time.monotonic()
+            if (what, status) == ("transaction", 409) and response["type"].endswith("stale-receipt"):
+                request.is_stale = True  # like the status `stale` of an ack, this is not a failure
+                break
             outcome = response.get("outcome", "") if isinstance(response, dict) else "unknown"
             self.history.answers[f"{'stream-' if stream else ''}{what} {status} {outcome}".rstrip()] += 1
             if 200 <= status < 300:
@@ -194,36 +246,50 @@ class Load:
         return await self._streams.to(self.cluster.http, self.cluster.nodes[name].url)
 
     async def _produce(self, client: str) -> None:
-        profile, rng, count = self.profile, random.Random(f"{self.seed}/{client}"), 0
+        profile, rng = self.profile, random.Random(f"{self.seed}/{client}")
         while self.producing:
             bodies = []
             for _ in range(rng.randint(1, profile.batch_max)):
-                bodies.append(f"{client}-{count}-".ljust(int(profile.body_bytes_max * rng.random() ** 3), "x"))
-                count += 1
-            sending = Sending(rng.choice(profile.queues), [body.rstrip("x") for body in bodies], time.monotonic())
-            options: dict[str, Any] = {}
-            if sending.queue in profile.delayed_queues:
-                options["delay_ms"] = rng.choice(DELAYS_MS)
-                sending.delay_s = options["delay_ms"] / 1000
-            if sending.queue in profile.fifo_queues:
-                options["group"] = sending.group = rng.choice(profile.groups)
-            kinds: list[dict[str, str]] = [{} for _ in bodies]
-            if sending.queue in profile.filtered_queues:
-                sending.kinds = rng.choices(KINDS, k=len(bodies))
-                kinds = [{"kind": kind} for kind in sending.kinds]
-            self.history.sendings.append(sending)
-            messages = [
-                {"body": body, "attributes": {"size": len(body)} | kind} | options
-                for body, kind in zip(bodies, kinds, strict=True)
-            ]
-            document = {"messages": messages}
-            path = f"/v1/queues/{sending.queue}/messages"
-            request = await self._request("send", rng, path, document)
-            if request.response is not None:
-                sending.responded_s = request.responded_s
-                sending.message_ids = [message["message_id"] for message in request.response["messages"]]
+                size = int(profile.body_bytes_max * rng.random() ** 3)
+                bodies.append(f"{client}-{next(self._numbers)}-".ljust(size, "x"))
+            target = rng.choice([*profile.queues, *profile.topics])
+            await (self._publish if target in profile.topics else self._send)(rng, target, bodies)
             if profile.pause_s:
                 await self._pause(rng.expovariate(1 / profile.pause_s))
+
+    async def _send(self, rng: random.Random, queue: str, bodies: list[str]) -> None:
+        profile, (sending,) = self.profile, self._record_sendings((queue,), bodies)
+        options: dict[str, Any] = {}
+        if queue in profile.delayed_queues:
+            options["delay_ms"] = rng.choice(DELAYS_MS)
+            sending.delay_s = options["delay_ms"] / 1000
+        if queue in profile.fifo_queues:
+            options["group"] = sending.group = rng.choice(profile.groups)
+        kinds: list[dict[str, str]] = [{} for _ in bodies]
+        if queue in profile.filtered_queues:
+            sending.kinds = rng.choices(KINDS, k=len(bodies))
+            kinds = [{"kind": kind} for kind in sending.kinds]
+        messages = [_message(body, **kind) | options for body, kind in zip(bodies, kinds, strict=True)]
+        request = await self._request("send", rng, f"/v1/queues/{queue}/messages", {"messages": messages})
+        if request.response is not None:
+            _confirm(sending, request, request.response["messages"])
+
+    async def _publish(self, rng: random.Random, topic: str, bodies: list[str]) -> None:
+        sendings = self._record_sendings(self.profile.topics[topic], bodies)
+        document = {"messages": [_message(body) for body in bodies]}
+        request = await self._request("publish", rng, f"/v1/topics/{topic}/messages", document)
+        if request.response is None:
+            return
+        copies = [copy for message in request.response["messages"] for copy in message["queues"]]
+        if len(copies) != len(bodies) * len(sendings):
+            self.history.surprises.append(f"publish: a queue of {topic} was left out")
+        for sending in sendings:
+            _confirm(sending, request, [copy for copy in copies if copy["queue"] == sending.queue])
+
+    def _record_sendings(self, queues: tuple[str, ...], bodies: list[str]) -> list[Sending]:
+        sendings = [Sending(queue, [body.rstrip("x") for body in bodies], time.monotonic()) for queue in queues]
+        self.history.sendings += sendings
+        return sendings
 
     async def _pause(self, seconds: float) -> None:
         """Sleep for `seconds`, or until the load is stopped."""
@@ -236,9 +302,11 @@ class Load:
         params = {"max": profile.receive_max, "wait_ms": profile.wait_ms, "lease_ms": profile.lease_ms}
         while self.consuming:
             queue = rng.choice(self._nonempty or profile.queues)
-            if queue in profile.subscribed_queues and (stream := await self._stream(rng, rng.choice(self.names))):
-                await self._subscribe(rng, stream, queue)
-                continue
+            if queue in profile.subscribed_queues:
+                with self._random_node(rng) as name:
+                    if stream := await self._stream(rng, name):
+                        await self._subscribe(rng, stream, queue)
+                        continue
             receiving = Receiving(queue, profile.receive_max, time.monotonic())
             self.history.receivings.append(receiving)
             filter_, receiving.wanted = self._filter(rng, receiving.queue)
@@ -343,7 +411,9 @@ class Load:
             held = await self._extend(rng, queue, held)
         elif profile.work_s:
             await self._pause(rng.expovariate(1 / profile.work_s))
-        request, results = await self._send_receipts(rng, queue, what, held, delay)
+        is_forwarded = what == "ack" and held and self.producing and queue in profile.forwards
+        forwarded = await self._forward(rng, queue, held) if is_forwarded else None
+        request, results = forwarded or await self._send_receipts(rng, queue, what, held, delay)
         for delivery, delivery.end in zip(held, results, strict=True):
             delivery.action, delivery.end_requested_s, delivery.end_known_s = (
                 what,
@@ -351,6 +421,25 @@ class Load:
                 request.responded_s,
             )
             delivery.delay_s = delay.get("delay_ms", 0) / 1000
+
+    async def _forward(self, rng: random.Random, queue: str, held: list[Delivery]) -> tuple[_Request, list[str]] | None:
+        """Ack and send in one transaction. Return the request and the status of each ack, or None if it is refused."""
+        body = f"t-{next(self._numbers)}-"
+        sendings = self._record_sendings(self.profile.forwards[queue], [body])
+        document = {
+            "acks": [{"queue": queue, "receipts": [delivery.receipt for delivery in held]}],
+            "sends": [{"queue": sending.queue, "messages": [_message(body)]} for sending in sendings],
+        }
+        request = await self._request("transaction", rng, "/v1/transactions", document)
+        if request.is_stale:
+            for sending in sendings:
+                self.history.sendings.remove(sending)  # so that its delivery would be reported
+            return None
+        if request.response is None:
+            return request, [UNKNOWN] * len(held)
+        for sending, sent in zip(sendings, request.response["sends"], strict=True):
+            _confirm(sending, request, sent["messages"])
+        return request, [ACKED] * len(held)
 
     async def _extend(self, rng: random.Random, queue: str, held: list[Delivery]) -> list[Delivery]:
         """Extend the leases and wait past their original expiry. Return the deliveries that are still held."""

@@ -19,7 +19,7 @@ from tests.chaos.faults import FAULTS, spread
 from tests.chaos.fleet import Fleet
 from tests.chaos.history import Findings, History, check
 from tests.chaos.load import Load, LoadProfile
-from tests.processes.nodes import POLL_S, eventually
+from tests.processes.nodes import POLL_S
 from tests.releases.checkout import WORKING_TREE, checkout
 
 VERDICT = "verdict.json"
@@ -87,6 +87,8 @@ class Verdict:
     violations: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     """Faults for which there was no time."""
+    shard_changes: dict[str, int] = field(default_factory=dict)
+    """In a growth run, how many plans were completed and cancelled."""
 
 
 def print_progress(text: str) -> None:
@@ -114,20 +116,23 @@ class Plan:
 class Run:
     """Executes a plan, and writes the logs to `directory`."""
 
+    profile = PROFILE
+    fleet_type = Fleet
+
     def __init__(self, directory: Path, plan: Plan) -> None:
         self.directory, self.plan = directory, plan
         self.rng = random.Random(plan.seed)
         self.episodes: list[Episode] = []
         self.left_out: list[str] = []
+        self.shard_changes = Counter[str]()
 
     async def go(self) -> Verdict:
         """Execute the run and return its verdict."""
         violations, began_s, is_drained = list[str](), time.monotonic(), False
         release = checkout(self.plan.release) if self.plan.release else WORKING_TREE
-        async with Fleet(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken, release) as fleet:
-            for queue in PROFILE.queues:
-                await fleet.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in PROFILE.fifo_queues})
-            load = Load(fleet, fleet.serving, PROFILE, self.plan.seed)
+        async with self.fleet_type(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken, release) as fleet:
+            load = Load(fleet, fleet.serving, self.profile, self.plan.seed)
+            await load.prepare()
             self.began_s = time.monotonic()
             load.start()
             try:
@@ -135,9 +140,9 @@ class Run:
                 await load.quiet()
                 await load.drain()
                 is_drained = True
-                digests = await self._digests(fleet)
-                if len(set(digests.values())) != 1:
-                    violations.append(f"state: replicas differ: {digests}")
+                for shard, digests in (await fleet.digests()).items():
+                    if len(set(digests.values())) != 1:
+                        violations.append(f"state: the replicas of shard {shard} differ: {digests}")
             except AssertionError as error:
                 violations.append(f"liveness: {error}")
             violations += [f"node: {trouble}" for trouble in fleet.trouble + fleet.defects()]
@@ -162,6 +167,7 @@ class Run:
             self.episodes,
             violations + found.violations,
             self.left_out,
+            dict(self.shard_changes),
         )
 
     # --- faults -------------------------------------------------------------------------------------------------------
@@ -243,21 +249,6 @@ class Run:
             episode.begun_s -= self.began_s
             episode.healed_s -= self.began_s
 
-    # --- state --------------------------------------------------------------------------------------------------------
-
-    async def _digests(self, fleet: Fleet) -> dict[str, str]:
-        """Wait until all replicas have applied the same index, and return their state digests."""
-
-        async def told() -> dict[str, str] | None:
-            answers = {name: await fleet.call(name, "GET", "/v1/cluster/digest") for name in fleet.nodes}
-            shards = {name: response["shards"][0] for name, (status, response) in answers.items() if status == 200}
-            if len(shards) < len(fleet.nodes) or len({shard["applied_index"] for shard in shards.values()}) > 1:
-                return None
-            return {name: shard["digest"] for name, shard in shards.items()}
-
-        found: dict[str, str] = await eventually(told, "all replicas have applied the same")
-        return found
-
 
 def take(left: list[str]) -> list[type[Fault]]:
     """Remove and return the next fault, together with the next one that may overlap with it."""
@@ -288,16 +279,18 @@ def summary(verdict: Verdict) -> str:
     ]
     if worst is not None:
         lines.append(f"  worst recovery: {worst.recovered_s:.2f} s after {' + '.join(worst.kinds)}")
+    if verdict.shard_changes:
+        lines.append(f"  changes of the shards: {_listed(verdict.shard_changes)}")
     if verdict.left_out:
         lines.append(f"  no time was left for {', '.join(verdict.left_out)}")
     lines += [f"  VIOLATION {violation}" for violation in verdict.violations]
     return "\n".join([*lines, "  " + ("FAILED" if verdict.violations else "good")])
 
 
-def main() -> None:
+def main(run_type: type[Run] = Run) -> None:
     """Run the plan in the first argument, in the directory in the second. The verdict is written there."""
     plan, directory = msgspec.json.decode(sys.argv[1], type=Plan), Path(sys.argv[2])
-    verdict = asyncio.run(Run(directory, plan).go())
+    verdict = asyncio.run(run_type(directory, plan).go())
     (directory / VERDICT).write_bytes(msgspec.json.encode(verdict))
 
 

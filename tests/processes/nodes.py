@@ -228,6 +228,23 @@ class Cluster:
         document = await self.ok(name, "GET", f"/v1/queues/{queue}")
         return {count: document[count] for count in ("ready", "leased", "delayed")}
 
+    async def digests(self) -> dict[int, dict[str, str]]:
+        """Wait until the replicas of each shard have applied the same index, and return their digests by node."""
+
+        async def converged() -> dict[int, dict[str, str]] | None:
+            found, indexes = dict[int, dict[str, str]](), dict[int, int]()
+            for name in self.nodes:
+                status, document = await self.call(name, "GET", "/v1/cluster/digest")
+                if status != 200:
+                    return None
+                for each in document["shards"]:
+                    if indexes.setdefault(each["shard"], each["applied_index"]) != each["applied_index"]:
+                        return None
+                    found.setdefault(each["shard"], {})[name] = each["digest"]
+            return found
+
+        return dict(await eventually(converged, "all replicas have applied the same"))
+
     async def same_digest(self, *names: str) -> dict[str, Any]:
         """Wait until the given nodes have applied the same index, assert that their state digests match, and return
         one.

@@ -1,0 +1,197 @@
+"""A chaos run with shards: three nodes are upgraded, grow to six, are balanced, and are drained back to three.
+
+Faults are injected while the shards change. A plan that they cancel is made again. Without faults, no request may fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from tests.chaos.fault_releases import finish_upgrade
+from tests.chaos.fleet import MIB, RECOVERY_S, SETTINGS, Fleet
+from tests.chaos.history import Findings, History
+from tests.chaos.load import Load
+from tests.chaos.run import PROFILE, Plan, Run, Verdict, main, print_progress
+from tests.processes.nodes import LONG_TIMEOUTS, eventually
+from tests.releases.checkout import WORKING_TREE
+
+GROWTH_FAULTS = (
+    *("kill-one", "kill-leader", "kill-majority", "kill-all", "pause-one", "pause-leader", "pause-majority"),
+    *("cut-one", "cut-leader", "cut-halves", "cut-all", "cut-one-way", "loss", "power-cut", "wipe", "clock-jump"),
+)
+"""The faults that do not depend on a node having one replica, or on fixed members."""
+GROWTH_PROFILE = replace(
+    PROFILE,
+    queues=(*PROFILE.queues, "a1", "a2", "b1", "b2", "b3"),
+    topics={"a": ("a1", "a2"), "b": ("b1", "b2")},
+    forwards={"q": ("r",), "b1": ("b2", "b3")},
+    consumers=8,
+    wait_ms=200,
+    pause_s=0.3,
+)
+FAMILIES = ({"a", "a1", "a2"}, {"b", "b1", "b2", "b3"}, {"q", "r"})
+"""The names that the topics and transactions of the load use together."""
+ADDED_NODES = 3
+BALANCE_SHARE = 0.6
+"""The share of a run's time for faults that goes to the balancing. The drains share the rest."""
+STRIKE_CHANCE = 0.6
+"""The probability that a fault is injected when a change enters a new phase."""
+STRIKE_S = 8.0
+"""The longest time until a fault is injected anyway, so that faults also hit the middle of a phase."""
+GOAL_S = 600.0
+"""How long a goal may take once its faults have ended."""
+CHANGE_POLL_S = 0.05
+CHANGE = "/v1/shards/change"
+
+
+class ShardedFleet(Fleet):
+    """Nodes with room for several replicas each. Their timeouts allow for 24 processes on a small machine."""
+
+    disk_bytes = 2048 * MIB
+    settings = (*SETTINGS, "--election-min-ms", "1500", "--election-max-ms", "2500")
+
+    async def ask(self, method: str, path: str, document: Any = None) -> tuple[int, Any]:
+        """Send a request to a random node."""
+        return await self.call(self.rng.choice(self.serving), method, path, document)
+
+    async def recovered(self) -> None:
+        """Also wait until every data shard has a leader, and all its replicas are ready."""
+        await super().recovered()
+        deadline_s = time.monotonic() + RECOVERY_S
+        while unready := await self._unready():
+            assert time.monotonic() < deadline_s, f"{RECOVERY_S:.0f} s after everything was healed: {unready}"
+            await asyncio.sleep(4 * CHANGE_POLL_S)
+
+    async def _unready(self) -> list[Any]:
+        if any(release is not WORKING_TREE for release in self.releases.values()):
+            return []
+        status, document = await self.ask("GET", "/v1/shards")
+        if status != 200:
+            return [status, document]
+        return [
+            shard
+            for shard in document["shards"]
+            if shard["leader"] is None or any(replica["problem"] for replica in shard["replicas"])
+        ]
+
+
+class PatientFleet(ShardedFleet):
+    """Nodes for a run without faults, in which a busy machine must not cause an election or a timeout."""
+
+    request_timeout_s = 30.0
+    settings = (*SETTINGS, *LONG_TIMEOUTS)
+
+
+class GrowthRun(Run):
+    """Executes a plan. Its `seconds` limit the faults; the run lasts until the cluster has three nodes again."""
+
+    profile = GROWTH_PROFILE
+
+    def __init__(self, directory: Path, plan: Plan) -> None:
+        super().__init__(directory, plan)
+        self.fleet_type = ShardedFleet if plan.kinds else PatientFleet
+
+    def _verdict(self, found: Findings, violations: list[str], history: History, seconds: float) -> Verdict:
+        if not self.plan.kinds and history.failures:
+            violations = [*violations, f"requests failed without a fault: {dict(history.failures)}"]
+        return super()._verdict(found, violations, history, seconds)
+
+    def _report(self, text: str) -> None:
+        print_progress(f"  [{time.monotonic() - self.began_s:5.0f} s] {text}")
+
+    async def _inject_faults(self, fleet: Fleet, load: Load) -> None:
+        assert isinstance(fleet, ShardedFleet)
+        await self._wait(load, STRIKE_S)
+        await self._upgrade(fleet, load)
+        self._report("the upgrade is finished")
+        for _ in range(ADDED_NODES):
+            await fleet.ready(name := await fleet.add_member())
+            self._report(f"{name} was added")
+        await self._await_links(fleet)
+        await self._reach(fleet, load, {"kind": "balance", "sample_ms": 1000}, BALANCE_SHARE * self.plan.seconds)
+        placement = await self._placement(fleet)
+        assert sorted(node for nodes in placement.values() for node in nodes) == sorted(fleet.nodes), placement
+        for name in self.rng.sample(list(fleet.nodes), ADDED_NODES):
+            faults_s = (1 - BALANCE_SHARE) * self.plan.seconds / ADDED_NODES
+            await self._reach(fleet, load, {"kind": "drain", "leaving": name}, faults_s)
+            await load.avoid(name)
+            await fleet.remove_member(name)
+            self._report(f"{name} was removed")
+        await fleet.recovered()
+        assert await self._placement(fleet) == {shard: sorted(fleet.nodes) for shard in placement}
+
+        async def are_retired_replicas_deleted() -> bool:
+            return all(len(list(node.directory.glob("shard-*.*"))) == len(placement) for node in fleet.nodes.values())
+
+        await eventually(are_retired_replicas_deleted, "the retired replicas are deleted")
+
+    async def _upgrade(self, fleet: ShardedFleet, load: Load) -> None:
+        for name in fleet.nodes:
+            if fleet.releases[name] is not WORKING_TREE:
+                await load.avoid(name)
+                await fleet.stop(name)
+                fleet.install(name, WORKING_TREE)
+                fleet.up(name)
+                await Fleet.recovered(fleet)
+                fleet.serving.append(name)
+        await finish_upgrade(fleet)
+
+    async def _await_links(self, fleet: ShardedFleet) -> None:
+        """Wait until every kind of transaction has run since the upgrade, because earlier ones left no links."""
+
+        async def are_linked() -> bool:
+            status, document = await fleet.ask("GET", "/v1/shards/families")
+            found = [set(family["names"]) for family in document["families"]] if status == 200 else []
+            return all(family in found for family in FAMILIES)
+
+        await eventually(are_linked, "the families are known")
+
+    async def _placement(self, fleet: ShardedFleet) -> dict[int, list[str]]:
+        shards = (await fleet.ok(fleet.serving[0], "GET", "/v1/shards"))["shards"][1:]
+        return {each["shard"]: sorted(replica["node"] for replica in each["replicas"]) for each in shards}
+
+    async def _reach(self, fleet: ShardedFleet, load: Load, goal: dict[str, Any], faults_s: float) -> None:
+        """Plan and start changes until nothing is left to do for `goal`. Inject faults during the first `faults_s`."""
+        faults_end_s, last_refusal = time.monotonic() + faults_s, None
+        while True:
+            assert time.monotonic() < faults_end_s + GOAL_S, f"{goal} is not reached: {last_refusal}"
+            status, response = await fleet.ask("POST", "/v1/shards/plan", goal)
+            if status == 200:
+                if not (tasks := [step["task"] for step in response["steps"]]):
+                    return
+                change = {"version": response["version"], "tasks": tasks, "drained": response["drained"]}
+                status, response = await fleet.ask("PUT", CHANGE, change)
+            if status != 200:
+                is_passing = status == 409 and response["type"].endswith(("node-unavailable", "change-conflict"))
+                assert status in (0, 503) or is_passing, f"{goal}: {status} {response}"
+                last_refusal = status, response
+            failure = await self._follow(fleet, load, faults_end_s)
+            if status == 200:
+                self.shard_changes[f"{goal['kind']} {'cancelled' if failure else 'completed'}"] += 1
+                self._report(f"{goal['kind']}, {len(tasks)} tasks: {failure or 'completed'}")
+
+    async def _follow(self, fleet: ShardedFleet, load: Load, faults_end_s: float) -> str | None:
+        """Inject faults until the current plan has ended, and return its failure."""
+        version, strike_s = None, time.monotonic() + self.rng.uniform(0, STRIKE_S)
+        while True:
+            await self._wait(load, CHANGE_POLL_S)
+            (status, change), now_s = await fleet.ask("GET", CHANGE), time.monotonic()
+            assert now_s < faults_end_s + GOAL_S, f"the plan does not end: {status} {change}"
+            if status != 200:
+                continue
+            if change["current"] is None and not change["planned"]:
+                return change["failure"]
+            is_new_phase, version = change["version"] != version, change["version"]
+            is_due = now_s > strike_s or (is_new_phase and self.rng.random() < STRIKE_CHANCE)
+            if self.plan.kinds and is_due and now_s < faults_end_s and (current := change["current"]):
+                self._report(f"change {current['number']}, a {current['task']['kind']}, is {current['phase']}")
+                await self._episode(fleet, load, [kind(fleet, self.rng) for kind in self._choose([*self.plan.kinds])])
+                strike_s = time.monotonic() + self.rng.uniform(0, STRIKE_S)
+
+
+if __name__ == "__main__":
+    main(GrowthRun)
