@@ -16,7 +16,7 @@ from tests.chaos.fleet import MIB, RECOVERY_S, SETTINGS, Fleet
 from tests.chaos.history import Findings, History
 from tests.chaos.load import Load
 from tests.chaos.run import PROFILE, Plan, Run, Verdict, main, print_progress
-from tests.processes.nodes import LONG_TIMEOUTS, eventually
+from tests.processes.nodes import LONG_TIMEOUTS, POLL_S, eventually
 from tests.releases.checkout import WORKING_TREE
 
 GROWTH_FAULTS = (
@@ -38,8 +38,12 @@ FAMILIES = ({"a", "a1", "a2"}, {"b", "b1", "b2", "b3"}, {"q", "r"})
 ADDED_NODES = 3
 BALANCE_SHARE = 0.6
 """The share of a run's time for faults that goes to the balancing. The drains share the rest."""
-STRIKE_CHANCE = 0.6
-"""The probability that a fault is injected when a change enters a new phase."""
+SHARDS = (0, 3, 4)
+"""The numbers of shards from which a run chooses. With 0, the planner decides."""
+STRIKE_CHANCE = 0.5
+"""The probability that a fault follows when a change enters a new phase, or when its copies have caught up."""
+FENCE_S = 0.5
+"""The longest delay of such a fault. A split's fence follows within about this time."""
 STRIKE_S = 8.0
 """The longest time until a fault is injected anyway, so that faults also hit the middle of a phase."""
 GOAL_S = 600.0
@@ -64,7 +68,7 @@ class ShardedFleet(Fleet):
         deadline_s = time.monotonic() + RECOVERY_S
         while unready := await self._unready():
             assert time.monotonic() < deadline_s, f"{RECOVERY_S:.0f} s after everything was healed: {unready}"
-            await asyncio.sleep(4 * CHANGE_POLL_S)
+            await asyncio.sleep(POLL_S)
 
     async def _unready(self) -> list[Any]:
         if any(release is not WORKING_TREE for release in self.releases.values()):
@@ -112,9 +116,10 @@ class GrowthRun(Run):
             await fleet.ready(name := await fleet.add_member())
             self._report(f"{name} was added")
         await self._await_links(fleet)
-        await self._reach(fleet, load, {"kind": "balance", "sample_ms": 1000}, BALANCE_SHARE * self.plan.seconds)
+        goal = {"kind": "balance", "shards": self.rng.choice(SHARDS), "sample_ms": 1000}
+        await self._reach(fleet, load, goal, BALANCE_SHARE * self.plan.seconds)
         placement = await self._placement(fleet)
-        assert sorted(node for nodes in placement.values() for node in nodes) == sorted(fleet.nodes), placement
+        assert {node for nodes in placement.values() for node in nodes} == set(fleet.nodes), placement
         for name in self.rng.sample(list(fleet.nodes), ADDED_NODES):
             faults_s = (1 - BALANCE_SHARE) * self.plan.seconds / ADDED_NODES
             await self._reach(fleet, load, {"kind": "drain", "leaving": name}, faults_s)
@@ -176,7 +181,7 @@ class GrowthRun(Run):
 
     async def _follow(self, fleet: ShardedFleet, load: Load, faults_end_s: float) -> str | None:
         """Inject faults until the current plan has ended, and return its failure."""
-        version, strike_s = None, time.monotonic() + self.rng.uniform(0, STRIKE_S)
+        phase, strike_s = None, time.monotonic() + self.rng.uniform(0, STRIKE_S)
         while True:
             await self._wait(load, CHANGE_POLL_S)
             (status, change), now_s = await fleet.ask("GET", CHANGE), time.monotonic()
@@ -185,11 +190,15 @@ class GrowthRun(Run):
                 continue
             if change["current"] is None and not change["planned"]:
                 return change["failure"]
-            is_new_phase, version = change["version"] != version, change["version"]
-            is_due = now_s > strike_s or (is_new_phase and self.rng.random() < STRIKE_CHANCE)
-            if self.plan.kinds and is_due and now_s < faults_end_s and (current := change["current"]):
-                self._report(f"change {current['number']}, a {current['task']['kind']}, is {current['phase']}")
-                await self._episode(fleet, load, [kind(fleet, self.rng) for kind in self._choose([*self.plan.kinds])])
+            if not self.plan.kinds or (current := change["current"]) is None:
+                continue
+            previous, phase = phase, (current["number"], current["phase"], current["percent"] >= 99)
+            if phase != previous and self.rng.random() < STRIKE_CHANCE:
+                strike_s = min(strike_s, now_s + FENCE_S * self.rng.random() ** 2)
+            if strike_s < now_s < faults_end_s:
+                kind = current["task"]["kind"]
+                self._report(f"change {current['number']}, a {kind}, is {current['phase']} at {current['percent']} %")
+                await self._episode(fleet, load, [each(fleet, self.rng) for each in self._choose([*self.plan.kinds])])
                 strike_s = time.monotonic() + self.rng.uniform(0, STRIKE_S)
 
 
