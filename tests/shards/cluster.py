@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -69,3 +70,40 @@ class ShardedCluster(Cluster):
         """Return the nodes of each data shard."""
         shards = (await self.ok(self.via, "GET", "/v1/shards"))["shards"]
         return {each["shard"]: [replica["node"] for replica in each["replicas"]] for each in shards[1:]}
+
+    async def healthy(self, *names: str) -> None:
+        """Wait until the given nodes, or all, report a leader and only ready replicas for every shard."""
+        for name in names or tuple(self.nodes):
+
+            async def is_healthy(name: str = name) -> bool:
+                status, document = await self.call(name, "GET", "/v1/shards")
+                return status == 200 and all(
+                    shard["leader"] and not any(replica["problem"] for replica in shard["replicas"])
+                    for shard in document["shards"]
+                )
+
+            await self.ready(name)
+            await eventually(is_healthy, f"{name} reports that all shards are healthy")
+
+    async def restart(self, name: str) -> None:
+        """Stop a node as an operator would, start it, and wait until all shards are healthy."""
+        node = self.nodes[name]
+        assert node.process is not None
+        node.process.terminate()
+        await asyncio.to_thread(node.process.wait)
+        node.start()
+        await self.healthy()
+
+    async def remove(self, name: str) -> None:
+        """Drain a node, remove it, and stop it."""
+        await self.change("drain", leaving=name)
+        await self.ok(self.via, "DELETE", f"/v1/cluster/members/{name}")
+        self.nodes.pop(name).kill()
+
+    async def has_replicas(self, name: str, count: int) -> None:
+        """Wait until a node has the directories of exactly `count` data replicas."""
+
+        async def is_so() -> bool:
+            return len(list(self.nodes[name].directory.glob("shard-*.*"))) == count
+
+        await eventually(is_so, f"{name} stores {count} replicas")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -442,4 +443,17 @@ async def test_harmful_change_is_refused_before_it_starts(
         response = await cluster.call("n2", method, path, document)
         assert kind_of(response) == (409, kind)
         assert words in response[1]["detail"]
+    assert await cluster.ok("n1", "GET", "/v1/shards/change") == before
+
+
+async def test_split_without_disk_space_is_refused_before_it_starts(cluster: ShardedCluster) -> None:
+    """Each replica needs its own reserve, and this one fits on the disk only once. No space is allocated for it."""
+    node = cluster.nodes["n3"]
+    node.environment["TRIMARAN_DISK_RESERVE_BYTES"] = str(shutil.disk_usage(node.directory).free * 2 // 3)
+    await cluster.restart("n3")
+    before = await cluster.ok("n1", "GET", "/v1/shards/change")
+    task = {"kind": "split", "shard": 1, "target": 3, "patterns": ["new-*"], "nodes": NODES}
+    response = await cluster.call("n3", "PUT", "/v1/shards/change", {"version": before["version"], "tasks": [task]})
+    assert kind_of(response) == (409, "no-space-for-replica")
+    assert "n3 lacks the free space for a copy of shard 1" in response[1]["detail"]
     assert await cluster.ok("n1", "GET", "/v1/shards/change") == before
