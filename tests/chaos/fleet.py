@@ -45,11 +45,7 @@ FORBIDDEN_EVENTS = frozenset(
     }
 )
 """Log events that no fault may cause. Each indicates a bug that a restart could otherwise hide."""
-SETTINGS = (
-    "--insecure-listen",
-    *("--room-reserve-bytes", str(DISK_RESERVE_BYTES)),
-    *("--request-timeout-ms", "3000"),  # so that some requests have an unknown outcome
-)
+SETTINGS = ("--insecure-listen", "--room-reserve-bytes", str(DISK_RESERVE_BYTES))
 
 
 class Fleet(Cluster):
@@ -57,7 +53,8 @@ class Fleet(Cluster):
 
     request_timeout_s = 5.0
     start_timeout_s = RECOVERY_S
-    settings: tuple[str, ...] = SETTINGS
+    timeouts: tuple[str, ...] = ("--request-timeout-ms", "3000")
+    """The nodes' flags. This timeout is short, so that some requests have an unknown outcome."""
     disk_bytes = DISK_BYTES
 
     def __init__(
@@ -89,7 +86,8 @@ class Fleet(Cluster):
         place = Path("/run") / self.directory.name / name
         files = self.authority.files(name)
         tls = ("--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
-        node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", (*self.settings, *tls))
+        flags = (*SETTINGS, *self.timeouts, *tls)
+        node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", flags)
         node.prefix = self.network.inside(name)
         node.environment = {"TRIMARAN_CHAOS_CLOCK": str(self._clock_file(name))}
         if self.broken:
@@ -126,9 +124,9 @@ class Fleet(Cluster):
         self.network.build()
         for name in self.nodes:
             self._build(name)
+        self._keeper = asyncio.create_task(self._keep())
         await super().__aenter__()
         self._wanted |= self.nodes.keys()
-        self._keeper = asyncio.create_task(self._keep())
         return self
 
     async def __aexit__(self, *error: object) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.fault_releases import finish_upgrade
-from tests.chaos.fleet import MIB, RECOVERY_S, SETTINGS, Fleet
+from tests.chaos.fleet import MIB, RECOVERY_S, Fleet
 from tests.chaos.history import Findings, History
 from tests.chaos.load import Load
 from tests.chaos.run import PROFILE, Plan, Run, Verdict, main, print_progress
@@ -56,7 +56,7 @@ class ShardedFleet(Fleet):
     """Nodes with room for several replicas each. Their timeouts allow for 24 processes on a small machine."""
 
     disk_bytes = 2048 * MIB
-    settings = (*SETTINGS, "--election-min-ms", "1500", "--election-max-ms", "2500")
+    timeouts = (*Fleet.timeouts, "--election-min-ms", "1500", "--election-max-ms", "2500")
 
     async def ask(self, method: str, path: str, document: Any = None) -> tuple[int, Any]:
         """Send a request to a random node."""
@@ -87,7 +87,7 @@ class PatientFleet(ShardedFleet):
     """Nodes for a run without faults, in which a busy machine must not cause an election or a timeout."""
 
     request_timeout_s = 30.0
-    settings = (*SETTINGS, *LONG_TIMEOUTS)
+    timeouts = LONG_TIMEOUTS
 
 
 class GrowthRun(Run):
