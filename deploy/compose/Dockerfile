@@ -20,6 +20,7 @@ ENV PATH=/opt/trimaran/bin:$PATH TRIMARAN_DATA=/data PYTHONUNBUFFERED=1 PYTHONSA
 USER trimaran
 WORKDIR /data
 VOLUME /data
-EXPOSE 7700 7800
+# Clients, the Raft port, and the shard ports.
+EXPOSE 7700 7800 7801-7816
 ENTRYPOINT ["trimaran"]
 CMD ["serve"]

@@ -27,7 +27,7 @@ x-node: &node
   environment:
     TRIMARAN_HTTP: 0.0.0.0:7700
     TRIMARAN_PLAIN_HTTP: "true" # ports are published to this machine only; for others, see docs/operate/tls.md
-    TRIMARAN_RAFT: 0.0.0.0:7800
+    TRIMARAN_RAFT: 0.0.0.0:7800 # data shards use 7801 to 7816; across machines, publish those along with this port
     TRIMARAN_PEERS: n1=n1:7800,n2=n2:7800,n3=n3:7800
     TRIMARAN_SEAL_KEY: /keys/seal.key
   healthcheck:

@@ -9,7 +9,7 @@ import pytest
 from tests.cli.test_certs import contents, trimaran  # noqa: F401
 from tests.manual.test_command_lines import parse
 from trimaran.node.certificates import describe
-from trimaran.node.config import load
+from trimaran.node.config import load, shard_ports
 
 NODES = ("n1=A.example.", "n2=10.0.0.2", "n3=[2001:DB8:0::3]")
 PEERS = {"n1": "a.example:7800", "n2": "10.0.0.2:7800", "n3": "[2001:db8::3]:7800"}
@@ -73,6 +73,21 @@ def test_init_prints_commands_that_parse(run):
     assert commands[0][:4] == ["keys", "create", "--role", "admin"]
     for command in commands:
         parse(command)
+
+
+def test_init_names_the_shard_ports_and_they_cannot_collide_on_one_machine(run):
+    output = run("init", "n1=127.0.0.1", "n2=127.0.0.2", "--http-port", "7805")[1]
+    assert "7800 to 7816 to the nodes" in output
+    addresses = []
+    for config in map(config_of, ("n1", "n2")):
+        host = config.raft.rpartition(":")[0]
+        addresses += [config.http, config.raft, *(f"{host}:{port}" for port in shard_ports(config))]
+    assert len(set(addresses)) == len(addresses) == 2 * 17
+
+
+def test_init_adds_a_ninth_node(run):
+    run("init", *NODES)
+    assert run("init", *(f"n{number}=h{number}" for number in range(1, 10)), "--add", "n9")[0] == 0
 
 
 def test_init_adds_a_node_with_the_same_ca_and_seal_key(run):

@@ -9,7 +9,8 @@ import yaml
 from tests.deploy.helm import CHART, REQUIRED, HelmError, helm, render
 from tests.manual.test_command_lines import parse
 from trimaran.api.access.sealing import read
-from trimaran.node.config import load
+from trimaran.cluster.raft.membership import MEMBERS_MAX
+from trimaran.node.config import load, shard_ports
 
 SET, SEAL = "StatefulSet/trimaran", "Secret/trimaran-seal-key"
 BACKUP = {"enabled": True, "destination": "/backups", "keySecret": "backup-key", "volume": {"emptyDir": {}}}
@@ -19,6 +20,8 @@ EVERYTHING = {
     "config": {"gateways": 2, "store_bytes_max": 100 * 2**30, "trace_percent": 0.5, "public_url": "https://q.example"},
     "backup": BACKUP | {"envSecret": "aws", "follow": True},
     "serviceMonitor": {"enabled": True, "keySecret": "monitor", "labels": {"release": "prometheus"}},
+    "networkPolicy": {"enabled": True},
+    "shardPorts": 4,
     "podLabels": {"team": "a", "app.kubernetes.io/name": "ignored"},
     "tolerations": [{"key": "queues", "operator": "Exists"}],
 }
@@ -47,6 +50,21 @@ def test_chart_configuration_is_valid_and_names_every_pod(objects, tmp_path):
     domain = f"{service['metadata']['name']}.queues.svc.cluster.local"
     assert config.peers == {f"trimaran-{n}": f"trimaran-{n}.{domain}:7800" for n in range(3)}
     assert {name: getattr(config, name) for name in EVERYTHING["config"]} == EVERYTHING["config"]
+
+
+def test_chart_declares_the_shard_ports_and_opens_them_only_to_the_nodes(tmp_path):
+    objects = render({"replicas": MEMBERS_MAX, "shardPorts": 3, "networkPolicy": {"enabled": True}})
+    (file := tmp_path / "trimaran.toml").write_text(objects["ConfigMap/trimaran"]["data"]["trimaran.toml"])
+    ports = [7700, 7800, *shard_ports(load({}, {"TRIMARAN_NODE": "trimaran-8"}, file))]
+    assert ports[2:] == [7801, 7802, 7803]
+    node = pod_of(objects)["spec"]["containers"][0]
+    assert [port["containerPort"] for port in node["ports"]] == ports
+    assert [port["port"] for port in objects["Service/trimaran-nodes"]["spec"]["ports"]] == ports
+    assert objects["NetworkPolicy/trimaran"]["spec"]["ingress"] == [
+        {"ports": [{"port": 7700}]},
+        {"ports": [{"port": 7800, "endPort": 7803}], "from": [{"podSelector": objects[SET]["spec"]["selector"]}]},
+    ]
+    assert node["readinessProbe"]["httpGet"]["path"] == "/readyz?for=startup"
 
 
 def test_chart_commands_parse(objects):
@@ -90,7 +108,7 @@ def test_chart_pods_meet_the_restricted_security_standard(objects):
 def test_chart_upgrade_keeps_the_seal_key_and_restarts_no_pod_without_a_change(objects, tmp_path):
     (file := tmp_path / "seal.key").write_bytes(base64.b64decode(objects[SEAL]["data"]["seal.key"]))
     assert len(read(file)) == 32
-    values = EVERYTHING | {"serviceMonitor": {}}
+    values = EVERYTHING | {"serviceMonitor": {}, "networkPolicy": {}}
     upgraded = render(values, existing=[objects[SEAL], objects[SET] | {"status": {"readyReplicas": 3}}])
     assert (upgraded[SEAL], upgraded[SET]) == (objects[SEAL], objects[SET])
     fresh = render(values | {"config": {}}, existing=[])
@@ -120,8 +138,9 @@ def test_chart_upgrade_can_repair_a_cluster_without_any_ready_pod(objects):
         ({"plainHttp": False}, "set either"),
         ({"https": {"existingSecret": "tls"}}, "set either"),
         ({"replica": 3}, "replica"),
-        ({"replicas": 9}, "replicas"),
+        ({"replicas": MEMBERS_MAX + 1}, "replicas"),
         ({"config": {"peers": "a=b:1"}}, "the chart sets it"),
+        ({"config": {"shard_ports": "9000-9009"}}, "the chart sets it"),
         ({"backup": {"enabled": True}}, "backups need"),
         ({"backup": BACKUP | {"volume": {}}}, "need `backup.volume`"),
         ({"backup": BACKUP | {"destination": "/tmp"}}, "destination"),

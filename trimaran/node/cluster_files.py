@@ -12,6 +12,7 @@ from trimaran.api.access.sealing import SEAL_KEY
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.network.sockets import ALL_INTERFACES
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, find_seal_key, issue, known_hosts
+from trimaran.node.config import SHARD_PORTS
 from trimaran.node.errors import CertificateError
 from trimaran.storage.base.private_files import write_atomically
 
@@ -95,7 +96,7 @@ def configuration(plan: ClusterPlan, node: str) -> str:
 node = "{node}"
 data = {_quoted(plan.data)}
 http = "{Address(host, plan.http_port)}"
-raft = "{Address(host, plan.raft_port)}"
+raft = "{Address(host, plan.raft_port)}"  # data shards use the {SHARD_PORTS} ports after it, unless shard_ports is set
 seal_key = {seal_key}
 
 [peers]

@@ -7,6 +7,8 @@ imagePullSecrets: []
 
 # The number of nodes. Changing it later needs a membership change first.
 replicas: 3
+# The number of ports from 7801 on, and so the most replicas of data shards that one node can run.
+shardPorts: 16
 
 https:
   # A Secret with tls.crt and tls.key, and with ca.crt if the CA is private. Nodes reload it when it is renewed.
@@ -27,7 +29,8 @@ storage:
   size: 20Gi
   className: ""
 
-# There is no CPU limit, because a throttled leader misses heartbeats.
+# There is no CPU limit, because a throttled leader misses heartbeats. With shards, add 256Mi for each data replica of a
+# node, and a core for each busy one.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
@@ -35,6 +38,10 @@ resources:
 service:
   type: ClusterIP
   annotations: {}
+
+networkPolicy:
+  # Accept connections to the Raft port and the shard ports only from this release's pods.
+  enabled: false
 
 # "required" puts every node on another machine. Use "preferred" only for a trial on fewer machines.
 antiAffinity: required

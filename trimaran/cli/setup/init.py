@@ -15,9 +15,10 @@ from trimaran.api.input.addresses import NODE_NAME, Address
 from trimaran.cli.setup.certs import DIRECTORY, NodeDays
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr
-from trimaran.cluster.raft.membership import MEMBERS_MAX
+from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX
 from trimaran.node.certificates import CA_CERT, CA_KEY, NODE_DAYS
 from trimaran.node.cluster_files import ClusterPlan, add_node, create_cluster
+from trimaran.node.config import PORT_MAX, SHARD_PORTS
 
 _HOST_NAME = re.compile(r"(?=.{1,253}$)([a-z0-9_][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9_][a-z0-9_-]{0,62}", re.ASCII)
 """A DNS name. Its last label is not a number, so that a mistyped IPv4 address does not pass as one."""
@@ -34,7 +35,9 @@ def init(
     ] = (),
     directory: Annotated[UserPath, Parameter(name=["--dir"], help="The directory to write to.")] = DIRECTORY,
     http_port: Annotated[int, Parameter(validator=_port, help="The nodes' port for clients.")] = 7700,
-    raft_port: Annotated[int, Parameter(validator=_port, help="The nodes' port for each other.")] = 7800,
+    raft_port: Annotated[
+        int, Parameter(validator=_port, help=f"The nodes' port for each other. Shards use the next {SHARD_PORTS}.")
+    ] = 7800,
     config_dir: Annotated[str, Parameter(help="Where you will put these files on each node.")] = "/etc/trimaran",
     data: Annotated[str, Parameter(help="The data directory on each node.")] = "/var/lib/trimaran",
     days: NodeDays = NODE_DAYS,
@@ -56,7 +59,7 @@ def init(
     if http_port == raft_port:
         raise UsageError(f"--http-port and --raft-port are both {http_port}: give each its own")
     plan = ClusterPlan(
-        _parse_nodes(nodes),
+        _parse_nodes(nodes, VOTERS_MAX if add is None else MEMBERS_MAX),  # all founders vote
         [_parse_host(each) for each in host],
         http_port,
         raft_port,
@@ -76,7 +79,7 @@ def init(
     return Exit.DONE
 
 
-def _parse_nodes(nodes: Sequence[str]) -> dict[str, str]:
+def _parse_nodes(nodes: Sequence[str], count_max: int) -> dict[str, str]:
     """Return each node's host by name. Raises `UsageError`."""
     hosts: dict[str, str] = {}
     for text in (part.strip() for each in nodes for part in each.split(",") if part.strip()):
@@ -91,8 +94,9 @@ def _parse_nodes(nodes: Sequence[str]) -> dict[str, str]:
         if host in hosts.values():
             raise UsageError(f"{host} is given twice: each node needs its own. For one machine, use trimaran local")
         hosts[name] = host
-    if not 1 <= len(hosts) <= MEMBERS_MAX:
-        raise UsageError(f"name 1 to {MEMBERS_MAX} nodes: trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3")
+    if not 1 <= len(hosts) <= count_max:
+        later = ". Add the others later, with --add" if count_max < len(hosts) <= MEMBERS_MAX else ""
+        raise UsageError(f"name 1 to {count_max} nodes: trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3{later}")
     if len({Address(host, 0).is_loopback for host in hosts.values()}) > 1:
         raise UsageError("other machines cannot reach a loopback address: give every node an address on the network")
     return hosts
@@ -125,7 +129,10 @@ def _print_copy_steps(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) 
     for node in nodes:
         machine = str(plan.http(node)).rpartition(":")[0]  # keeps the brackets of an IPv6 address
         print_line(f"     scp {shlex.quote(str(directory / node))}/* {shlex.quote(f'root@{machine}')}:{target}")
-    print_line(f"2. On {', '.join(nodes)}, as root:")
+    ports = f"{plan.raft_port} to {min(plan.raft_port + SHARD_PORTS, PORT_MAX)}"
+    print_line(
+        f"2. On {', '.join(nodes)}, open port {plan.http_port} to clients and {ports} to the nodes. Then, as root:"
+    )
     print_line(f"     chown -R trimaran: {target} && systemctl enable --now trimaran")
 
 

@@ -23,6 +23,11 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{ .Values.sealKey.existingSecret | default (printf "%s-seal-key" (include "trimaran.name" .)) }}
 {{- end }}
 
+{{/* The shard ports, as a JSON array. A service mesh carries only the ports that are declared. */}}
+{{- define "trimaran.shardPorts" -}}
+{{ untilStep 7801 (add 7801 .Values.shardPorts | int) 1 | toJson }}
+{{- end }}
+
 {{/* The configuration file. The node's name comes from the environment. */}}
 {{- define "trimaran.config" -}}
 {{- $name := include "trimaran.name" . -}}
@@ -30,6 +35,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 data = "/data/node"
 http = "*:7700"
 raft = "*:7800"
+shard_ports = "7801-{{ add 7800 .Values.shardPorts }}"
 seal_key = "/etc/trimaran/seal/seal.key"
 {{- if .Values.plainHttp }}
 plain_http = true

@@ -9,7 +9,7 @@
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,29}$" $name) }}
   {{- fail (printf "%s cannot name nodes: choose a release name that gives at most 30 letters, digits and hyphens, a letter first" $name) }}
 {{- end }}
-{{- range list "node" "data" "http" "raft" "peers" "seal_key" "plain_http" "https_cert" "https_key" }}
+{{- range list "node" "data" "http" "raft" "shard_ports" "peers" "seal_key" "plain_http" "https_cert" "https_key" }}
   {{- if hasKey $.Values.config . }}
     {{- fail (printf "remove `config.%s`: the chart sets it" .) }}
   {{- end }}

@@ -25,3 +25,6 @@ spec:
   ports:
     - {name: {{ include "trimaran.scheme" . }}, port: 7700, targetPort: api}
     - {name: tcp-raft, port: 7800, targetPort: raft}
+    {{- range include "trimaran.shardPorts" . | fromJsonArray }}
+    - {name: tcp-shard-{{ . }}, port: {{ . }}, targetPort: shard-{{ . }}}
+    {{- end }}

@@ -67,6 +67,9 @@ spec:
           ports:
             - {name: api, containerPort: 7700}
             - {name: raft, containerPort: 7800}
+            {{- range include "trimaran.shardPorts" . | fromJsonArray }}
+            - {name: shard-{{ . }}, containerPort: {{ . }}}
+            {{- end }}
           {{- if .Values.maintenance }}
           command: [sh, -c, "trap 'exit 0' TERM; sleep infinity & wait"]
           {{- with .Values.backup.envSecret }}
@@ -85,8 +88,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # An update waits for the pod's data replicas, but a later outage of one shard does not empty the Service.
           readinessProbe:
-            httpGet: {path: /readyz, port: api, scheme: {{ $scheme }}}
+            httpGet: {path: "/readyz?for=startup", port: api, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
