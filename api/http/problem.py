@@ -143,7 +143,7 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
             members["field"] = f"{where}.body"
             detail = f"{members['field']}: the queue accepts bodies of at most {refusal.limit} bytes."
         case refusals.DIFFERENT_SHARDS:
-            detail = f"{title}: {refusal.detail}."
+            detail = f"{refusal.detail}."
         case refusals.QUEUE_FULL:
             detail = f"{title}: its {refusal.detail} is {refusal.limit}."
         case refusals.QUOTA_EXCEEDED | refusals.SHARE_EXCEEDED:

@@ -145,7 +145,8 @@ class Planner:
     def _split(self, shard: int, part: list[Family]) -> None:
         target, leaving = tasks.next_shard(self.shard_map), {name for family in part for name in family.names}
         staying = [family for family in self._families[shard] if family.names[0] not in leaving]
-        patterns = patterns_for(leaving, (name for family in staying for name in family.names))
+        names = (name for family in staying for name in family.names)
+        patterns = patterns_for(leaving, names, has_invented=not all(map(is_movable, staying)))
         self._families |= {shard: staying, target: part}
         self._weights |= {shard: self._weight(staying), target: self._weight(part)}
         self.add(Task("split", shard, target, patterns, self.emptiest()))

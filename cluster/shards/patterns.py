@@ -10,14 +10,25 @@ READABLE_MAX = 20
 SEPARATORS = "-_."
 
 
-def patterns_for(leaving: Iterable[str], staying: Iterable[str]) -> tuple[str, ...]:
+def patterns_for(leaving: Iterable[str], staying: Iterable[str], *, has_invented: bool = False) -> tuple[str, ...]:
     """Return patterns that match all of `leaving` and none of `staying`.
 
-    They are as wide as possible, so that a name which is created later tends to join those that it resembles.
+    They are as wide as possible, so that a name which is created later tends to join those that it resembles. That
+    matters most for NAME-SUFFIX, which is how dead-letter queues and the schedules of periodic tasks are named.
+
+    With `has_invented`, a program that stays invents names, such as Celery's reply queues, which start with a UUID.
+    Every prefix then has a separator, because one such as `e*` would take some of those names away.
     """
-    names, others = sorted(leaving), sorted(staying)
-    by_words = _cover(names, others, lambda name, length: name[length - 1] in SEPARATORS or length == len(name))
-    return by_words if len(by_words) <= READABLE_MAX else _cover(names, others, lambda name, length: True)
+    names, others = sorted(leaving), sorted(f"{name}-" for name in staying)
+
+    def is_safe(name: str, length: int) -> bool:
+        return not has_invented or any(separator in name[:length] for separator in SEPARATORS)
+
+    def ends_word(name: str, length: int) -> bool:
+        return name[length - 1] in SEPARATORS or (length == len(name) and is_safe(name, length))
+
+    by_words = _cover(names, others, ends_word)
+    return by_words if len(by_words) <= READABLE_MAX else _cover(names, others, is_safe)
 
 
 def _cover(names: list[str], others: list[str], may_end: Callable[[str, int], bool]) -> tuple[str, ...]:
@@ -25,11 +36,13 @@ def _cover(names: list[str], others: list[str], may_end: Callable[[str, int], bo
         position = bisect_left(others, prefix)
         return position == len(others) or not others[position].startswith(prefix)
 
-    patterns: list[str] = []
+    patterns: dict[str, None] = {}
     for name in names:
-        if patterns and patterns[-1].endswith("*") and name.startswith(patterns[-1][:-1]):
-            continue
         prefixes = (name[:length] for length in range(1, len(name) + 1) if may_end(name, length))
         prefix = next(filter(is_free, prefixes), None)
-        patterns.append(name if prefix is None else f"{prefix}*")
+        if prefix is None:
+            patterns[name] = None
+            prefix = f"{name}-" if is_free(f"{name}-") else None
+        if prefix is not None:
+            patterns[f"{prefix}*"] = None
     return tuple(patterns)

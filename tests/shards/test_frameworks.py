@@ -113,8 +113,8 @@ async def test_task_worker_runs_through_a_balance_and_a_new_release_adds_schedul
     with application(tmp_path, TASKS) as module:
 
         def run_job(number: int) -> int:
-            chain = module.app.chain(module.download.bind(number), module.notify).enqueue()
-            jobs = [chain, *(module.render.enqueue(number) for _ in range(4))]
+            chains = [module.app.chain(module.download.bind(number), module.notify).enqueue() for _ in range(2)]
+            jobs = [*chains, module.render.enqueue(number)]
             (result,) = {job.result(timeout=WAIT_TIMEOUT_S) for job in jobs}
             return result
 

@@ -126,10 +126,23 @@ def test_drain_needs_a_node_without_that_shard() -> None:
 
 
 @settings(max_examples=50)
-@given(st.dictionaries(NAMES, st.booleans(), max_size=80))
-def test_patterns_match_exactly_the_leaving_names(leaves: dict[str, bool]) -> None:
-    patterns = patterns_for(filter(leaves.get, leaves), (name for name in leaves if not leaves[name]))
+@given(st.dictionaries(NAMES, st.booleans(), max_size=80), st.booleans())
+def test_patterns_match_exactly_the_leaving_names(leaves: dict[str, bool], has_invented: bool) -> None:
+    staying = (name for name in leaves if not leaves[name])
+    patterns = patterns_for(filter(leaves.get, leaves), staying, has_invented=has_invented)
     assert {name: any(matches(each, name) for each in patterns) for name in leaves} == leaves
+
+
+@pytest.mark.parametrize(("leaving", "staying"), [("video", "videos"), ("video-hd", "video"), ("jobs-1", "jobs-10")])
+def test_later_name_with_a_suffix_joins_its_queue(leaving: str, staying: str) -> None:
+    patterns = patterns_for([leaving], [staying])
+    assert [any(matches(each, f"{name}-clean") for each in patterns) for name in (leaving, staying)] == [True, False]
+
+
+def test_balance_takes_no_names_that_a_staying_program_may_invent() -> None:
+    found = [Family(0, (f"{letter}dead", f"{letter}jobs", letter), 3) for letter in "abcdefghijklmnopqrstuvwxyz"]
+    routes = Routes(balanced(ShardMap(), 6, [*found, Family(0, ("reply_pidbox",), topics=1)], 2).steps)
+    assert {routes.shard_of(f"{digit}9c0ff7e-c356_reply_pidbox") for digit in "abcdef"} == {1}
 
 
 def test_patterns_end_at_words() -> None:
