@@ -124,9 +124,22 @@ def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop) -> None:
 
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception") or RuntimeError(context["message"])
-        fail("unexpected error", error)
+        if not _is_late_tls_write(error, context):
+            fail("unexpected error", error)
 
     loop.set_exception_handler(handle)
+
+
+def _is_late_tls_write(error: BaseException, context: dict[str, Any]) -> bool:
+    """Whether uvloop's TLS layer wrote to a connection that had just been lost. The loss is reported as usual."""
+    transport = context.get("transport")
+    return (
+        context["message"] == "Fatal error on SSL protocol"
+        and transport is not None
+        and transport.is_closing()
+        and isinstance(error, RuntimeError)
+        and str(error).endswith("the handler is closed")
+    )
 
 
 def forever(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
+import socket
 import sys
 
 import pytest
 import structlog
+import uvloop
 
-from trimaran.cluster.runtime.process import configure_logging
+from trimaran.cluster.runtime import process
+from trimaran.cluster.runtime.process import configure_logging, exit_on_unhandled_error
 
 
 class Unbuffered(io.StringIO):
@@ -36,3 +40,25 @@ def test_log_line_is_a_single_write(monkeypatch: pytest.MonkeyPatch) -> None:
     (line,) = stderr.writes
     assert line.endswith("\n")
     assert json.loads(line)["event"] == "leader"
+
+
+def test_tls_write_to_a_lost_connection_does_not_end_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    """uvloop reports this when a peer disconnects at a bad moment. Bugs in a protocol arrive with the same message."""
+    failures, bug = list[BaseException](), RuntimeError("a bug")
+    monkeypatch.setattr(process, "fail", lambda event, error: failures.append(error))
+
+    async def report() -> None:
+        loop, (near, far) = asyncio.get_running_loop(), socket.socketpair()
+        exit_on_unhandled_error(loop)
+        with far:
+            transport, _ = await loop.connect_accepted_socket(asyncio.Protocol, near)
+        transport.abort()
+        await asyncio.sleep(0)
+        with pytest.raises(RuntimeError) as late:
+            transport.write(b"x")
+        for error in (late.value, bug):
+            context = {"message": "Fatal error on SSL protocol", "exception": error, "transport": transport}
+            loop.call_exception_handler(context)
+
+    uvloop.run(report())
+    assert failures == [bug]
