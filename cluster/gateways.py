@@ -30,6 +30,7 @@ from trimaran.cluster.network.wire import (
     REPORT,
     AuditRequest,
     AuditResponse,
+    BackupHoldRequest,
     BackupLogRequest,
     BackupSnapshotRequest,
     Connection,
@@ -228,7 +229,7 @@ class Gateways:
             case ResyncRequest():
                 self._lifecycle.resync(request.source)
                 _respond(gateway, ResyncResponse(request.number))
-            case BackupSnapshotRequest() | BackupLogRequest():
+            case BackupSnapshotRequest() | BackupLogRequest() | BackupHoldRequest():
                 if isinstance(replica := self._lifecycle.replica, RepairStub):
                     _respond(gateway, refusal_of(self._node, request))
                 else:

@@ -7,8 +7,9 @@
     CLUSTER/shard-0/inventory/NUMBER-FIRST-RANDOM       part of the state's `inventory`
     CLUSTER/shard-0/log/NUMBER-FIRST-LAST-RANDOM        log entries, as a MessagePack list of (term, payload)
 
-NUMBER is the point for which the object was uploaded. A *snapshot point* stands alone. A *log point* adds entries to
-the point before it, so its manifest stays small however long the chain is. Manifests are JSON.
+Each data shard has such a folder too. NUMBER is the point for which the object was uploaded. A *snapshot point* stands
+alone. A *log point* adds entries to the point before it, so its manifest stays small however long the chain is. With
+several shards, a snapshot point also has entries: those between each snapshot and the cut. Manifests are JSON.
 """
 
 from __future__ import annotations
@@ -102,6 +103,15 @@ class Point(msgspec.Struct, frozen=True):
     added_bytes: int
     shards: list[ShardPoint]
 
+    @property
+    def shard_numbers(self) -> list[int]:
+        """The numbers of the cluster's shards, starting with 0."""
+        return [part.shard for part in self.shards]
+
+    def part(self, shard: int) -> ShardPoint:
+        """Return the part of one of those shards."""
+        return self.shards[self.shard_numbers.index(shard)]
+
 
 def number_of(path: str) -> int | None:
     """Return the point for which an object, or the file of an interrupted write, was uploaded. None for other files."""
@@ -139,13 +149,13 @@ class Catalog:
 
     # --- objects ------------------------------------------------------------------------------------------------------
 
-    def folder(self, kind: Kind) -> str:
+    def folder(self, kind: Kind, shard: int = 0) -> str:
         """Return the folder of one kind of object."""
-        return f"{self.cluster}/shard-0/{kind}"
+        return f"{self.cluster}/shard-{shard}/{kind}"
 
-    def new_path(self, kind: Kind, number: int, *details: int) -> str:
+    def new_path(self, kind: Kind, number: int, *details: int, shard: int = 0) -> str:
         """Return a path that has never been used, for an object of the point `number`."""
-        return f"{self.folder(kind)}/{number:010}-{'-'.join(map(str, details))}-{secrets.token_hex(8)}"
+        return f"{self.folder(kind, shard)}/{number:010}-{'-'.join(map(str, details))}-{secrets.token_hex(8)}"
 
     def write(self, path: str, content: bytes) -> ObjectRef:
         """Store an object."""
@@ -173,9 +183,9 @@ class Catalog:
     def _location(self, path: str) -> str:
         return f"{self.destination.location}/{path}"
 
-    def snapshot(self, point: Point) -> Snapshot:
-        """Fetch the snapshot that a point builds on."""
-        return msgspec.json.decode(self.read(point.shards[0].snapshot), type=Snapshot)
+    def snapshot(self, point: Point, shard: int = 0) -> Snapshot:
+        """Fetch the snapshot that a shard's part of a point builds on."""
+        return msgspec.json.decode(self.read(point.part(shard).snapshot), type=Snapshot)
 
     # --- points -------------------------------------------------------------------------------------------------------
 
@@ -222,10 +232,11 @@ class Catalog:
 
         return self.intact_point(numbers, bisect_right(range(len(numbers)), at_ms, key=time_of) - 1)
 
-    def log_of(self, point: Point) -> list[ObjectRef]:
-        """Return all log objects between a point's snapshot and the point, in order."""
-        earlier = in_parallel(self.point, range(point.base + 1, point.number))
-        return [ref for each in (*earlier, point) for ref in each.shards[0].log]
+    def logs_of(self, point: Point) -> dict[int, list[ObjectRef]]:
+        """Return the log objects between each shard's snapshot and the point, in order."""
+        first = point.base if len(point.shards) > 1 else point.base + 1
+        chain = [*in_parallel(self.point, range(first, point.number)), point]
+        return {shard: [ref for each in chain for ref in each.part(shard).log] for shard in point.shard_numbers}
 
 
 def catalogs_in(destination: Destination, codec: Codec) -> dict[Catalog, list[int]]:
@@ -236,10 +247,10 @@ def catalogs_in(destination: Destination, codec: Codec) -> dict[Catalog, list[in
 
 
 class Uploads:
-    """The objects that are being uploaded for the point `number`, each in its own thread."""
+    """The objects of one shard that are being uploaded for the point `number`, each in its own thread."""
 
-    def __init__(self, catalog: Catalog, number: int) -> None:
-        self.catalog, self._number = catalog, number
+    def __init__(self, catalog: Catalog, number: int, shard: int) -> None:
+        self.catalog, self._number, self.shard = catalog, number, shard
         self._running: list[BackgroundTask[ObjectRef]] = []
         self._done: dict[str, ObjectRef] = {}
         self._paths: list[str] = []
@@ -255,7 +266,7 @@ class Uploads:
         """Start an upload, and return the object's path."""
         while self.is_busy:
             self._collect(self._running[0])
-        path = self.catalog.new_path(kind, self._number, *details)
+        path = self.catalog.new_path(kind, self._number, *details, shard=self.shard)
         self._paths.append(path)
         self._running.append(
             BackgroundTask("backup-upload", lambda pause: self.catalog.write(path, content), UNTHROTTLED)

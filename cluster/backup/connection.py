@@ -10,9 +10,11 @@ import time
 import msgspec
 
 from trimaran.cluster.backup.errors import StoppedError
-from trimaran.cluster.backup.feed import View
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.backup.feed import Feed, View
+from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.links import Links
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
     BACKUP_LEVEL,
@@ -20,7 +22,10 @@ from trimaran.cluster.network.wire import (
     BackupRequest,
     BackupResponse,
     ControlResponse,
+    Report,
 )
+from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.replica.layout import Layout
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 
@@ -29,46 +34,112 @@ RECORD_TIMEOUT_MS = 10_000
 VIEW_S = 0.05
 """Interval at which the view is rebuilt."""
 
+_NO_LEADER = "has no leader: run trimaran doctor"
 
-class BackupConnection(ClusterClient):
-    """Implements `Feed`. Create, start and close it in the event loop."""
+
+class _ShardFeed:
+    """Implements `Feed` for one shard. The writer calls its public methods from its own thread."""
+
+    def __init__(self, connection: BackupConnection, shard: int) -> None:
+        self._connection, self._shard = connection, shard
+        self.inbox = queue.SimpleQueue[BackupResponse | None]()
+
+    def monotonic(self) -> float:
+        return time.monotonic()
+
+    def view(self) -> View:
+        return self._connection.views.get(self._shard) or _no_view(f"shard {self._shard} {_NO_LEADER}")
+
+    def send(self, node: str, request: BackupRequest) -> None:
+        self._connection.raise_if_stopping()
+        self._connection.send_soon(self._shard, node, msgspec.msgpack.encode(request))
+
+    def receive(self, timeout_s: float) -> BackupResponse | None:
+        self._connection.raise_if_stopping()
+        try:
+            return self.inbox.get(timeout=max(0.0, timeout_s))
+        except queue.Empty:
+            return None
+
+    def record(self, at_ms: int, every_ms: int) -> str | None:
+        return self._connection.record(at_ms, every_ms)
+
+    def of_shard(self, shard: int) -> Feed:
+        return self._connection.feed(shard)
+
+
+class _DataShardConnection(DataShardClient):
+    """The connections to a data shard, which pass their responses to its feed."""
+
+    def attach(self, feed: _ShardFeed) -> Links:
+        """Return the links. Call this before the event loop runs again, so before any of them connects."""
+        self._feed, self._links.is_backup = feed, True
+        return self._links
+
+    def _on_response(self, response: ControlResponse) -> None:
+        if isinstance(response, BackupResponse):
+            self._feed.inbox.put(response)
+        else:
+            super()._on_response(response)
+
+
+class BackupConnection(ShardRouter):
+    """Provides a `Feed` for each shard, which it finds through the map. Create, start and close it in an event loop."""
 
     def __init__(self, node: str, own: str, tls: Tls | None) -> None:
         """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH"."""
         super().__init__(node, own, tls)
         self._links.is_backup = True
         self._loop = asyncio.get_running_loop()
-        self._inbox = queue.SimpleQueue[BackupResponse | None]()
         self._stopping = threading.Event()
-        self._view = self._build_view()
+        self._feeds: dict[int, _ShardFeed] = {}
+        self._shard_links = {0: self._links}
+        self._closing: asyncio.Future[list[None]] | None = None
+        self.views = {0: self._build_view(0)}
+
+    def feed(self, shard: int = 0) -> _ShardFeed:
+        """Return the feed of a shard, even if it is not connected yet. Thread-safe."""
+        return self._feeds.get(shard) or self._feeds.setdefault(shard, _ShardFeed(self, shard))
 
     # --- in the event loop --------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Start connecting to the replicas."""
         await super().start()
-        self._refresh_view()
+        self._refresh_views()
 
     def stop(self) -> None:
-        """Make `receive` raise `StoppedError`."""
+        """Make the feeds raise `StoppedError`."""
         self._stopping.set()
-        self._inbox.put(None)
+        for feed in list(self._feeds.values()):
+            feed.inbox.put(None)
+
+    def _connect(self, shard: int) -> DataShardClient:
+        client = _DataShardConnection(self._node, shard, self._links.cluster, self._tls, self.submit)
+        self._shard_links[shard] = client.attach(self.feed(shard))
+        return client
+
+    def _on_report(self, name: str, report: Report) -> None:
+        if self.layout.cluster not in ("", self._links.cluster):  # unlike a gateway, this process outlives its node
+            self._closing = asyncio.gather(*(client.close() for client in self.data_shards.values()))
+            self.layout, self.data_shards, self._shard_links = Layout(), {}, {0: self._links}
+        super()._on_report(name, report)
 
     def _on_response(self, response: ControlResponse) -> None:
         if isinstance(response, BackupResponse):
-            self._inbox.put(response)
+            self.feed().inbox.put(response)
         else:
             super()._on_response(response)
 
-    def _refresh_view(self) -> None:
-        self._view = self._build_view()
-        self._loop.call_later(VIEW_S, self._refresh_view)
+    def _refresh_views(self) -> None:
+        self.views = {shard: self._build_view(shard) for shard in self._shard_links}
+        self._loop.call_later(VIEW_S, self._refresh_views)
 
-    def _build_view(self) -> View:
-        links, own = self._links, self._links.own
+    def _build_view(self, shard: int) -> View:
+        links, own = self._shard_links[shard], self._links.own
         if own.report is None:
             cause = f"node {self._node} is not running here ({own.cause or 'no response'})"
-            return View("", None, [], [], f"{cause}: start it, and run this as its user with its --config")
+            return _no_view(f"{cause}: start it, and run this as its user with its --config")
         leader = links.leader.name if links.leader is not None else None
         members = [links.of(member.name) for member in links.members]
         reports = [link.report for link in members if link is not None and link.report is not None]
@@ -78,42 +149,25 @@ class BackupConnection(ClusterClient):
             for report in reports
             if report.level_max >= BACKUP_LEVEL and report.has_quorum and report.trouble is None
         ]
-        sources = sorted(healthy, key=lambda name: (name == leader, name != self._node, name))
-        cause, has_shard_map = "the cluster has no leader: run trimaran doctor", any(r.map_version for r in reports)
-        return View(links.cluster, leader, sources, outdated, cause, has_shard_map)
+        sources = sorted(healthy, key=lambda name: (name == leader, node_of(name) != self._node, name))
+        cause = f"shard {shard} {_NO_LEADER}" if shard else f"the cluster {_NO_LEADER}"
+        return View(links.cluster, leader, sources, outdated, cause)
 
-    def _send(self, node: str, request: bytes) -> None:
-        link = self._links.of(node)
+    def _send(self, shard: int, node: str, request: bytes) -> None:
+        link = self._shard_links[shard].of(node) if shard in self._shard_links else None
         # The node may have restarted with an older release, which would close the connection.
         if link and link.connection and link.report and link.report.level_max >= BACKUP_LEVEL:
             link.connection.send(CONTROL_REQUEST, request)
 
     # --- in the writer's thread ---------------------------------------------------------------------------------------
 
-    def monotonic(self) -> float:
-        """Return the monotonic time in seconds."""
-        return time.monotonic()
-
-    def view(self) -> View:
-        """Return the current view."""
-        return self._view
-
-    def send(self, node: str, request: BackupRequest) -> None:
-        """Send a request, or drop it if `node` is not connected."""
-        self._raise_if_stopping()
-        self._loop.call_soon_threadsafe(self._send, node, msgspec.msgpack.encode(request))
-
-    def receive(self, timeout_s: float) -> BackupResponse | None:
-        """Return the next response, or None after `timeout_s`. Raises `StoppedError` if the process must stop."""
-        self._raise_if_stopping()
-        try:
-            return self._inbox.get(timeout=max(0.0, timeout_s))
-        except queue.Empty:
-            return None
+    def send_soon(self, shard: int, node: str, request: bytes) -> None:
+        """Send an encoded request, or drop it if `node` is not connected."""
+        self._loop.call_soon_threadsafe(self._send, shard, node, request)
 
     def record(self, at_ms: int, every_ms: int) -> str | None:
         """Tell the cluster that it is backed up until `at_ms`. Return the cause if that failed."""
-        self._raise_if_stopping()
+        self.raise_if_stopping()
         submit = self.submit(RecordBackup(at_ms, every_ms), timeout_ms=RECORD_TIMEOUT_MS)
         try:
             outcome = asyncio.run_coroutine_threadsafe(submit, self._loop).result().outcome
@@ -123,6 +177,11 @@ class BackupConnection(ClusterClient):
             return None
         return "its upgrade is not finished" if outcome.code == UPGRADE_NOT_FINISHED else outcome.code
 
-    def _raise_if_stopping(self) -> None:
+    def raise_if_stopping(self) -> None:
+        """Raise `StoppedError` if the process must stop."""
         if self._stopping.is_set():
             raise StoppedError
+
+
+def _no_view(cause: str) -> View:
+    return View("", None, [], [], cause)

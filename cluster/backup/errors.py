@@ -34,5 +34,19 @@ class ClusterUnavailableError(BackupError):
     """No replica can serve the backup now."""
 
 
+class LogGapError(BackupError):
+    """The stored log cannot be continued, so the next point must be a snapshot."""
+
+    def __init__(self) -> None:
+        super().__init__("no node has the log after the last point")
+
+
+class NewShardError(BackupError):
+    """A point would lack a shard, of which a snapshot must be taken first."""
+
+    def __init__(self) -> None:
+        super().__init__("the cluster has a new shard")
+
+
 class StoppedError(Exception):
     """The backup process was asked to stop."""

@@ -19,7 +19,6 @@ class View(NamedTuple):
     sources: list[str]
     outdated: list[str]
     cause: str = ""
-    has_shard_map: bool = False
 
 
 class Feed(Protocol):
@@ -39,3 +38,6 @@ class Feed(Protocol):
 
     def record(self, at_ms: int, every_ms: int) -> str | None:
         """Tell the cluster that it is backed up until `at_ms`. Return the cause if that failed."""
+
+    def of_shard(self, shard: int) -> Feed:
+        """Return the feed of a data shard. Its view is empty until that shard is connected."""

@@ -1,23 +1,29 @@
-"""Collects log entries, and uploads them as the objects of a log point."""
+"""Collects one shard's log entries, and uploads them as objects of a point."""
 
 from __future__ import annotations
 
 import msgspec
 
-from trimaran.cluster.backup.catalog import OBJECT_BYTES, Catalog, Point, Uploads
+from trimaran.cluster.backup.catalog import OBJECT_BYTES, ShardPoint, Uploads
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 
 class LogTail:
-    """The entries after the point `previous`, which become the next point."""
+    """The entries after `start`, which is a snapshot or a shard's part of the previous point."""
 
-    def __init__(self, catalog: Catalog, previous: Point) -> None:
-        self.previous = previous
-        self.index, self.term, self.at_ms = previous.shards[0].index, previous.shards[0].term, previous.at_ms
-        self._uploads = Uploads(catalog, previous.number + 1)
+    def __init__(self, uploads: Uploads, start: ShardPoint, at_ms: int) -> None:
+        """No operation up to `start` is later than `at_ms`."""
+        self.start, self.cluster = start, uploads.catalog.cluster
+        self.index, self.term, self.at_ms = start.index, start.term, at_ms
+        self._uploads = uploads
         self._paths: list[str] = []
         self._entries: list[tuple[int, bytes]] = []
         self._bytes = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no entry has been added."""
+        return self.index == self.start.index
 
     def add(self, entries: list[tuple[int, bytes]]) -> None:
         """Append the next entries."""
@@ -35,19 +41,10 @@ class LogTail:
             self._paths.append(self._uploads.add("log", msgspec.msgpack.encode(self._entries), first, self.index))
             self._entries, self._bytes = [], 0
 
-    def finish(self, writer: str) -> Point | None:
-        """Upload the rest, and return the new point's manifest, or None if there were no entries."""
+    def finish(self) -> tuple[ShardPoint, int]:
+        """Upload the rest. Return the shard's part of the new point, and the bytes that were uploaded for it."""
         self._flush()
-        if not self._paths:
-            return None
         stored = self._uploads.finish()
         log = [stored[path] for path in self._paths]
-        shard = msgspec.structs.replace(self.previous.shards[0], log=log, index=self.index, term=self.term)
-        return msgspec.structs.replace(
-            self.previous,
-            number=self.previous.number + 1,
-            at_ms=self.at_ms,
-            writer=writer,
-            added_bytes=sum(ref.size for ref in log),
-            shards=[shard],
-        )
+        part = msgspec.structs.replace(self.start, log=log, index=self.index, term=self.term)
+        return part, sum(ref.size for ref in stored.values())

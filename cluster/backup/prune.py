@@ -17,15 +17,15 @@ def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
     numbers = catalog.numbers()
     if not numbers:
         return
-    stored = [path for kind in _SNAPSHOT_KINDS for path in catalog.destination.sizes(catalog.folder(kind))]
-    newest = catalog.point(numbers[-1])
+    newest = catalog.point(numbers[-1])  # it has all shards, because none is ever deleted
+    stored = _stored(catalog, newest, _SNAPSHOT_KINDS)
     # Failed attempts since the snapshot before the newest have left objects behind.
     before = catalog.point(newest.base - 1).base if newest.base - 1 in numbers else newest.base - 1
     unused = _uploaded_for(range(before + 1, newest.base + 1), stored)
     needed = _needed(catalog, newest)
     oldest = None if keep_from_ms is None else catalog.point_at(numbers, keep_from_ms)
     if oldest is not None:
-        unused |= _uploaded_for(range(oldest.base), [*stored, *catalog.destination.sizes(catalog.folder("log"))])
+        unused |= _uploaded_for(range(oldest.base), [*stored, *_stored(catalog, newest, ("log",))])
         needed |= _needed(catalog, oldest)
         # Newest first, because a log point needs the points before it.
         for number in reversed([number for number in numbers if number < oldest.base]):
@@ -33,12 +33,20 @@ def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
     catalog.destination.delete(sorted(unused - needed))
 
 
+def _stored(catalog: Catalog, point: Point, kinds: tuple[Kind, ...]) -> list[str]:
+    folders = [catalog.folder(kind, shard) for shard in point.shard_numbers for kind in kinds]
+    return [path for folder in folders for path in catalog.destination.sizes(folder)]
+
+
 def _uploaded_for(numbers: range, paths: list[str]) -> set[str]:
     return {path for path in paths if (number := number_of(path)) is not None and number in numbers}
 
 
 def _needed(catalog: Catalog, point: Point) -> set[str]:
-    """Return the paths of the objects of a point's snapshot."""
-    snapshot = catalog.snapshot(point)
-    bodies = [each.stored for each in snapshot.bodies]
-    return {ref.path for ref in (point.shards[0].snapshot, *snapshot.state, *snapshot.inventory, *bodies)}
+    """Return the paths of the objects of a point's snapshots."""
+    paths = set[str]()
+    for part in point.shards:
+        snapshot = catalog.snapshot(point, part.shard)
+        bodies = [each.stored for each in snapshot.bodies]
+        paths |= {ref.path for ref in (part.snapshot, *snapshot.state, *snapshot.inventory, *bodies)}
+    return paths

@@ -4,28 +4,35 @@ A restore installs the snapshot in an empty store and applies the log entries up
 term, a membership with a new cluster id, and `MarkRestored`. Every node does the same with the same `Restoration`, so
 all start with the same log and state, which is a valid Raft state. Nothing is left to replay when a node starts: it is
 paused from its first moment, and never dials a member of the old cluster.
+
+A node restores shard 0, and then its data shards (`cluster.backup.restoration`). The map at the point decides which
+names each of them serves. A split that it has not decided is cancelled, and the cleanup of any other is completed.
 """
 
 from __future__ import annotations
 
 import fcntl
-import hashlib
 import os
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
 from trimaran.cluster.backup.catalog import Catalog, ObjectRef, Point, Progress, Snapshot, in_parallel
 from trimaran.cluster.backup.errors import BackupError, DamagedObjectError
+from trimaran.cluster.backup.restoration import Restoration, membership_of
+from trimaran.cluster.raft.enrollment import ADOPTED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Membership, encode_membership
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_initialized
+from trimaran.cluster.replica.identity import FILE as IDENTITY_FILE
 from trimaran.cluster.replica.identity import STAGING, IdentityError, claim_directory, initial_identity, store_name
+from trimaran.cluster.replica.layout import FILE as LAYOUT_FILE
+from trimaran.cluster.replica.layout import Layout, directory_of, stored_replicas, write_layout
 from trimaran.cluster.replica.side_files import write_members
 from trimaran.storage import machine
 from trimaran.storage.base.digests import WHOLE, digest_span
@@ -42,6 +49,8 @@ from trimaran.storage.operations.backup import MarkRestored
 from trimaran.storage.operations.entry import ENTRY_KIND, Operation, encode_entry, encode_item
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.shards.operations import CleanUpSplit, EndSplit, PutShardMap
+from trimaran.storage.placement import read_placement, read_shard_map
 
 RESTORED_LEVEL = 8
 """The level that `MarkRestored` needs."""
@@ -61,36 +70,11 @@ ENTRIES_PER_COMMIT = 256
 _decode_entries = msgspec.msgpack.Decoder(list[tuple[int, bytes]]).decode
 
 
-class Restoration(NamedTuple):
-    """Everything that must be equal on all nodes of a restored cluster. `began_ms` is the time of the first restore."""
-
-    catalog: Catalog
-    point: Point
-    peers: dict[str, str]
-    without_keys: bool
-    began_ms: int
-
-    @property
-    def cluster(self) -> str:
-        """The new cluster's id. Nodes that were restored differently get different ids, and refuse each other."""
-        facts = (self.catalog.cluster, self.point.number, self.point.at_ms, self.without_keys, self.began_ms)
-        return hashlib.blake2b(msgspec.json.encode((facts, sorted(self.peers.items()))), digest_size=8).hexdigest()
-
-    @property
-    def restore_id(self) -> str:
-        """The text from which the other nodes rebuild this restoration."""
-        return f"{self.point.number}-{self.began_ms}-{self.cluster}"
-
-    @property
-    def term(self) -> int:
-        """The term in which the restored nodes start. Their first election is in a later one."""
-        return self.point.shards[0].term + 1
-
-
-def find_damage(catalog: Catalog, point: Point) -> list[DamagedObjectError]:
+def find_damage(catalog: Catalog, point: Point, shards: Iterable[int] | None = None) -> list[DamagedObjectError]:
     """Return an error for each object of a point that is missing or has the wrong size. Raises `BackupError`."""
     try:
-        refs = _objects(catalog.snapshot(point), catalog.log_of(point))
+        logs = catalog.logs_of(point)
+        refs = [ref for shard in shards or logs for ref in _objects(catalog.snapshot(point, shard), logs[shard])]
     except DamagedObjectError as error:
         return [error]
     sizes: dict[str, int] = {}
@@ -106,7 +90,7 @@ def _objects(snapshot: Snapshot, log: list[ObjectRef]) -> list[ObjectRef]:
 def check_empty(data: Path) -> None:
     """Raise `BackupError` unless `data` is missing or empty."""
     try:
-        names = sorted(set(os.listdir(data)) - ALLOWED_FILES)
+        names = sorted(set(os.listdir(data)) - ALLOWED_FILES - _left_behind(data))
     except FileNotFoundError:
         return
     except OSError as error:
@@ -118,6 +102,21 @@ def check_empty(data: Path) -> None:
         )
 
 
+def _left_behind(data: Path) -> set[str]:
+    """Return the names that an unfinished restore has already moved out of its folder."""
+    if not (data / STAGING).exists() or (data / IDENTITY_FILE).exists():
+        return set()
+    return {LAYOUT_FILE, *(directory_of(data, name).name for name in stored_replicas(data, "node"))}
+
+
+def _remove_unfinished(data: Path) -> None:
+    for name in _left_behind(data) - {LAYOUT_FILE}:
+        shutil.rmtree(data / name)
+    if _left_behind(data):
+        (data / LAYOUT_FILE).unlink(missing_ok=True)
+    shutil.rmtree(data / STAGING, ignore_errors=True)
+
+
 def restore(
     restoration: Restoration, data: Path, node: str, store_bytes_max: int, progress: Progress, *, rereads: bool = False
 ) -> None:
@@ -127,9 +126,8 @@ def restore(
     """
     check_empty(data)
     staging = data / STAGING
-    owner = store_name(0, node, initial_identity(node, restoration.peers).cluster)
     with _explained(data), unless_pruned(restoration.catalog, restoration.point):
-        if damage := find_damage(restoration.catalog, restoration.point):
+        if damage := find_damage(restoration.catalog, restoration.point, restoration.shards_on(node)):
             raise damage[0]
         new_folders = [folder for folder in (data, *data.parents) if not folder.exists()]
         ensure_private_folder(data)
@@ -137,12 +135,16 @@ def restore(
             sync_directory(folder.parent)
         lock = _lock(data)
         try:
-            shutil.rmtree(staging, ignore_errors=True)  # left by a restore that was killed
-            _build(restoration, staging, owner, store_bytes_max, progress, rereads)
-            staging.rename(data / "shard-0")
+            _remove_unfinished(data)  # left by a restore that was killed
+            layout = _build_all(restoration, staging, node, store_bytes_max, progress, rereads)
+            for name in layout.replicas_on(node):
+                directory_of(staging, name).rename(directory_of(data, name))
+            if layout.shard_map.version:
+                write_layout(data, layout)
+            staging.rename(data / "shard-0")  # last, because a node does not start while the folder exists
             sync_directory(data)
         finally:
-            shutil.rmtree(staging, ignore_errors=True)
+            _remove_unfinished(data)
             os.close(lock)
         claim_directory(data, node, restoration.peers)
 
@@ -185,12 +187,43 @@ def _explained(data: Path) -> Iterator[None]:
         ) from error
 
 
-def _build(
-    restoration: Restoration, directory: Path, owner: str, bytes_max: int, progress: Progress, rereads: bool
-) -> None:
-    catalog, point = restoration.catalog, restoration.point
+def _build_all(
+    restoration: Restoration, staging: Path, node: str, bytes_max: int, progress: Progress, rereads: bool
+) -> Layout:
+    """Build shard 0 in `staging`, and the node's data shards in folders of it. Return the new layout."""
+    point, founded = restoration.point, initial_identity(node, restoration.peers).cluster
     _check_level(point.level)
-    snapshot, log = catalog.snapshot(point), catalog.log_of(point)
+    logs = restoration.catalog.logs_of(point)
+
+    def opener(directory: Path, name: str) -> Callable[[], DiskStore]:
+        return lambda: DiskStore(directory, bytes_max=bytes_max, identity=store_name(shard_of(name), name, founded))
+
+    with _loaded(restoration, 0, logs[0], staging, opener(staging, node), progress, rereads) as store:
+        before = read_shard_map(store)
+        if sorted(before.shards) != point.shard_numbers[1:]:
+            raise BackupError(f"point {point.number} lacks a shard of its map. Choose another with --at")
+        layout = restoration.layout(before)
+        write_members(staging, _found_shard(store, restoration, 0, layout))
+    for name in layout.replicas_on(node):
+        shard, directory = shard_of(name), directory_of(staging, name)
+        with _loaded(restoration, shard, logs[shard], directory, opener(directory, name), progress, rereads) as store:
+            write_members(directory, _found_shard(store, restoration, shard, layout))
+    return layout
+
+
+@contextmanager
+def _loaded(
+    restoration: Restoration,
+    shard: int,
+    log: list[ObjectRef],
+    directory: Path,
+    open_store: Callable[[], DiskStore],
+    progress: Progress,
+    rereads: bool,
+) -> Iterator[DiskStore]:
+    """Create a store with a shard's state at the point."""
+    catalog, point = restoration.catalog, restoration.point
+    snapshot, part = catalog.snapshot(point, shard), point.part(shard)
     needed_bytes = sum(bodies.stored.size for bodies in snapshot.bodies) + snapshot.state_bytes
     if (available := free_bytes(directory.parent)) < needed_bytes:
         raise SnapshotError(f"the backup needs at least {needed_bytes} bytes, but {available} are free")
@@ -200,15 +233,15 @@ def _build(
         nonlocal done_bytes
         for ref, content in zip(refs, in_parallel(catalog.read, refs), strict=True):
             done_bytes += ref.size
-            progress("restoring", 100 * done_bytes // total_bytes)
+            progress(f"restoring shard {shard}" if shard else "restoring", 100 * done_bytes // total_bytes)
             yield content
 
-    with closing(DiskStore(directory, bytes_max=bytes_max, identity=owner)) as store:
+    with closing(open_store()) as store:
         try:
             _install(store, snapshot, fetch(_objects(snapshot, [])), progress, rereads)
         except ValueError as error:
             raise BackupError(f"point {point.number} is inconsistent: {error}. Choose another with --at") from error
-    with closing(DiskStore(directory, bytes_max=bytes_max, identity=owner)) as store:
+    with closing(open_store()) as store:
         trim = trimming(directory / STORE / STATE / FILE)
         if digest_span(store.scan(b""), WHOLE, store.applied, trim).digest != snapshot.digest:
             raise BackupError(f"the state of point {point.number} has the wrong digest. Choose another with --at")
@@ -216,9 +249,9 @@ def _build(
             entries = _decode_entries(content)
             for start in range(0, len(entries), ENTRIES_PER_COMMIT):
                 _replay(store, entries[start : start + ENTRIES_PER_COMMIT])
-        if store.applied != (point.shards[0].index, point.shards[0].term):
+        if store.applied != (part.index, part.term):
             raise BackupError(f"the log of point {point.number} is incomplete. Choose an earlier one with --at")
-        write_members(directory, _found_cluster(store, restoration))
+        yield store
 
 
 def _check_level(level: int) -> None:
@@ -277,19 +310,33 @@ def _apply(store: DiskStore, term: int, payload: bytes) -> machine.Result | None
     return result
 
 
-def _found_cluster(store: DiskStore, restoration: Restoration) -> Membership:
-    """Turn the restored state into that of a new, paused cluster, and return its membership."""
-    at_ms, term = restoration.point.at_ms, restoration.term
-    membership = Membership(restoration.cluster, dict(sorted(restoration.peers.items())))
-    id_gap = IDS_PER_MS * (max(0, restoration.began_ms - at_ms) + CLOCK_MARGIN_MS)
-    operations: list[Operation] = [RaiseLevel(RESTORED_LEVEL), MarkRestored(id_gap, restoration.without_keys, at_ms)]
-    store.begin()
-    _apply(store, term, encode_membership(membership))
-    for operation in operations:  # one entry each, because a level takes effect with the next entry
+def _found_shard(store: DiskStore, restoration: Restoration, shard: int, layout: Layout) -> Membership:
+    """Turn the restored state into that of a shard of a new, paused cluster, and return its membership."""
+    at_ms, term = restoration.point.at_ms, restoration.point.part(shard).term + 1
+    membership, shard_map = membership_of(layout, shard), layout.shard_map
+
+    def apply(operation: Operation) -> None:
+        """Give each operation an entry of its own, because a level takes effect with the next entry."""
         result = _apply(store, term, encode_entry(at_ms, [encode_item(0, 0, operation)]))
         assert result is not None
         if isinstance(outcome := result.applied[0].outcome, Refused):
             raise BackupError(f"the restored state cannot be paused ({outcome.code}): check this machine's clock")
+
+    store.begin()
+    _apply(store, term, encode_membership(membership))
+    apply(RaiseLevel(RESTORED_LEVEL))
+    if shard_map.version:
+        if shard == 0:
+            apply(PutShardMap(shard_map))
+        apply(EndSplit(shard_map.changes, shard, shard_map.steps))
+        while read_placement(store).cleanup is not None:
+            apply(CleanUpSplit())
+            store.commit(store.last_index)
+            store.begin()
+    id_gap = IDS_PER_MS * (max(0, restoration.began_ms - at_ms) + CLOCK_MARGIN_MS)
+    apply(MarkRestored(id_gap, restoration.without_keys, at_ms))
+    if shard:
+        store.set_meta(ADOPTED_META, layout.cluster.encode())  # `prepare_store` would otherwise take it for a new store
     Journal(store, 0).set_hard_state(term, None)
     mark_initialized(store)
     store.request_checkpoint()

@@ -5,47 +5,39 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import count
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
 
 from trimaran import __version__
-from trimaran.cluster.backup.catalog import (
-    OBJECT_BYTES,
-    Catalog,
-    Point,
-    Progress,
-    ShardPoint,
-    Snapshot,
-    Uploads,
-    catalogs_in,
-)
+from trimaran.cluster.backup.catalog import Catalog, Point, Progress, ShardPoint, Snapshot, Uploads, catalogs_in
 from trimaran.cluster.backup.destination import Destination
 from trimaran.cluster.backup.errors import (
     BackupError,
     ClusterUnavailableError,
     DamagedObjectError,
     DestinationUnreachableError,
+    LogGapError,
+    NewShardError,
     NotReusableError,
     PermanentError,
     StoppedError,
 )
 from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.backup.log_reading import read_once, read_to_cut
 from trimaran.cluster.backup.log_tail import LogTail
 from trimaran.cluster.backup.objects import Codec
 from trimaran.cluster.backup.prune import prune
-from trimaran.cluster.backup.snapshot import POLL_S, take_snapshot
+from trimaran.cluster.backup.shard_reader import ShardReader
+from trimaran.cluster.backup.snapshot import take_snapshot
 from trimaran.cluster.backup.space import SpaceCheck, no_check
-from trimaran.cluster.network.wire import BackupLogRequest, BackupLogResponse
+from trimaran.cluster.network.wire import BackupLogResponse
+from trimaran.storage.database.snapshot_reader import StateSummary
 
 FULL_INTERVAL_MS = 7 * 86_400_000
 """Interval between snapshots that reuse no body object. One live message keeps a whole object in use."""
 
-LEADER_TIMEOUT_S = 10.0
-"""How long a snapshot waits for a leader."""
-
-REQUEST_TIMEOUT_S = 5.0
 LOG_POLL_S = 1.0
 LOG_RETRY_S = 5.0
 LOG_POINT_S = 10.0
@@ -74,6 +66,18 @@ class Listener(NamedTuple):
     progress: Progress
 
 
+@dataclass(slots=True)
+class _Draft:
+    """A snapshot point in the making. Its tails start at the snapshots of the shards."""
+
+    number: int
+    newest: Point | None
+    uploads: list[Uploads] = field(default_factory=list)
+    tails: dict[int, LogTail] = field(default_factory=dict)
+    summaries: list[StateSummary] = field(default_factory=list)
+    log_due_s: float = 0.0
+
+
 class Writer:
     """Writes the backups of the cluster behind `feed`."""
 
@@ -90,16 +94,13 @@ class Writer:
         self._feed, self._destination, self._codec = feed, destination, codec
         self._plan, self._listener, self._check_space = plan, listener, check_space
         self._token = secrets.token_hex(8)
-        self._request_numbers = count(1)
+        self._readers = {0: ShardReader(feed)}
         self._catalog = Catalog(destination, codec, "")
         self._number: int | None = None
         """The number of the newest point, or None until the destination has been read."""
-        self._source = ""
-        """The replica that retains the log for this process."""
-        self._kept_after: int | None = None
-        """The index after which it was last asked to retain the log."""
         self._gap_after = 0
         """The last point after which the log had a gap. Entries that appear there later may be of another history."""
+        self._gap_cause = ""
 
     def run(self) -> None:
         """Take snapshots until `StoppedError` or `PermanentError` is raised. Other failures are retried."""
@@ -116,7 +117,7 @@ class Writer:
                 due_s, has_failed, backoff_s = feed.monotonic() + backoff_s, True, min(2 * backoff_s, RETRY_S[1])
             # The log is followed even while snapshots fail, for example because the nodes lack the space for one.
             if self._plan.follows and self._number and not self._keep_following(due_s) and not has_failed:
-                self._listener.on_warning("no node has the log after the last point: taking a new snapshot")
+                self._listener.on_warning(f"{self._gap_cause}: taking a new snapshot")
                 due_s = feed.monotonic() + LOG_POLL_S
             self._wait_until(due_s)
 
@@ -133,8 +134,12 @@ class Writer:
         return True
 
     def _wait_until(self, until_s: float) -> None:
-        while (left_s := until_s - self._feed.monotonic()) > 0:
-            self._feed.receive(min(left_s, RECORD_S))
+        self._readers[0].wait_until(until_s)
+
+    def _reader(self, shard: int) -> ShardReader:
+        if shard not in self._readers:
+            self._readers[shard] = ShardReader(self._feed.of_shard(shard))
+        return self._readers[shard]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -146,25 +151,20 @@ class Writer:
         leader = self._ask_leader()
         newest = self._read_newest()
         assert self._number is not None
-        number = self._number + 1
-        uploads = Uploads(self._catalog, number)
+        draft = _Draft(self._number + 1, newest)
         try:
-            try:
-                previous = None if newest is None else self._reusable(newest, leader)
-                point = self._upload_snapshot(uploads, number, newest, previous, leader)
-            except NotReusableError as error:
-                self._listener.on_warning(f"{error}: taking a full backup")
-                uploads.discard()
-                uploads = Uploads(self._catalog, number)
-                point = self._upload_snapshot(uploads, number, newest, None, leader)
+            point = self._upload_point(draft, leader)
             self._read_newest()  # a second writer may have used this number, and even pruned it
         except BackupError as error:
             if not isinstance(error, DestinationUnreachableError):
                 with suppress(BackupError):
-                    uploads.discard()
+                    for uploads in draft.uploads:
+                        uploads.discard()
                     if not isinstance(error, PermanentError):
                         self._prune(leader.clock_ms)  # the destination may be full of expired points
             raise
+        finally:
+            self._release_logs()
         self._commit(point)
         self._listener.on_snapshot(point)
         self._record(point)
@@ -174,29 +174,22 @@ class Writer:
             self._listener.on_warning(f"the backup is complete, but old objects were not deleted: {error}")
         return point
 
+    def _release_logs(self) -> None:
+        """Release the logs that were retained only for a cut."""
+        if len(self._readers) > 1 and not self._plan.follows:
+            with suppress(StoppedError):
+                for reader in self._readers.values():
+                    reader.release_log()
+
     def _ask_leader(self) -> BackupLogResponse:
-        """Return the leader's applied index and cluster time, and select the catalog of its cluster."""
-        feed = self._feed
-        deadline_s = feed.monotonic() + LEADER_TIMEOUT_S
-        while True:
-            view = feed.view()
-            if view.leader in view.outdated:
-                raise PermanentError(
-                    f"the release on {', '.join(view.outdated)} cannot serve backups: upgrade every node to "
-                    f"{__version__} or later. Until then, copy the data directory of a stopped node"
-                )
-            kept_after = self._kept_after if view.leader == self._source else None
-            response = self._request_log(view.leader, kept_after) if view.leader in view.sources else None
-            if response is not None and response.is_current and view.cluster:
-                break
-            if feed.monotonic() > deadline_s:
-                raise ClusterUnavailableError(view.cause)
-            self._wait_until(feed.monotonic() + POLL_S)
-        if view.cluster != self._catalog.cluster:
+        """Return the status of the leader of shard 0, and select the catalog of its cluster."""
+        reader = self._readers[0]
+        response = reader.ask_leader()
+        if reader.cluster != self._catalog.cluster:
             for catalog, numbers in catalogs_in(self._destination, self._codec).items():
                 catalog.intact_point(numbers, len(numbers) - 1)  # raises if the destination has another key
-            self._catalog = Catalog(self._destination, self._codec, view.cluster)
-            self._number, self._gap_after = None, 0
+            self._catalog = Catalog(self._destination, self._codec, reader.cluster)
+            self._number, self._gap_after, self._readers = None, 0, {0: reader}
         return response
 
     def _read_newest(self) -> Point | None:
@@ -215,44 +208,93 @@ class Writer:
             "only one for each destination"
         )
 
-    def _upload_snapshot(
-        self, uploads: Uploads, number: int, newest: Point | None, previous: Snapshot | None, leader: BackupLogResponse
-    ) -> Point:
-        snapshot, summary, self._source = take_snapshot(
-            self._feed,
+    def _upload_point(self, draft: _Draft, leader: BackupLogResponse) -> Point:
+        """Upload a snapshot of each shard. If there are several, also upload their logs up to a cut."""
+        self._add_shard(draft, 0, leader)
+        shards = leader.data_shards
+        while shards or draft.summaries[0].has_data_shards:
+            for shard in sorted(set(shards) - draft.tails.keys()):
+                self._add_shard(draft, shard, self._reader(shard).ask_leader())
+            try:
+                read_to_cut(self._readers, draft.tails)
+                break
+            except NewShardError:
+                shards = self._readers[0].ask_leader().data_shards
+            except LogGapError:
+                raise BackupError(
+                    "a shard no longer has the log after its snapshot, because a replica has stopped or moved, or its "
+                    "disk is nearly full: run the backup again"
+                ) from None
+        parts, sizes = zip(*(tail.finish() for tail in draft.tails.values()), strict=True)
+        return Point(
+            number=draft.number,
+            base=draft.number,
+            at_ms=max(0 if draft.newest is None else draft.newest.at_ms, *(t.at_ms for t in draft.tails.values())),
+            writer=self._token,
+            release=__version__,
+            level=max(summary.level for summary in draft.summaries),
+            queues=sum(summary.queues for summary in draft.summaries),
+            messages=sum(summary.messages for summary in draft.summaries),
+            added_bytes=sum(sizes),
+            shards=list(parts),
+        )
+
+    def _add_shard(self, draft: _Draft, shard: int, leader: BackupLogResponse) -> None:
+        """Upload a shard's snapshot, with only the new bodies if possible."""
+        try:
+            self._upload_snapshot(draft, shard, self._reusable(draft.newest, shard, leader), leader)
+        except NotReusableError as error:
+            self._listener.on_warning(f"{error}: taking a full backup")
+            if draft.uploads and draft.uploads[-1].shard == shard:
+                draft.uploads.pop().discard()
+            self._upload_snapshot(draft, shard, None, leader)
+
+    def _upload_snapshot(self, draft: _Draft, shard: int, previous: Snapshot | None, leader: BackupLogResponse) -> None:
+        reader, uploads = self._reader(shard), Uploads(self._catalog, draft.number, shard)
+        draft.uploads.append(uploads)
+
+        def progress(step: str, percent: int) -> None:
+            self._listener.progress(f"shard {shard}: {step}" if shard else step, percent)
+            self._keep_up(draft)
+
+        snapshot, summary, reader.source = take_snapshot(
+            reader.feed,
             uploads,
             previous,
             min_index=leader.applied_index,
             now_ms=leader.clock_ms,
-            keeps_log=self._plan.follows,
+            keeps_log=self._plan.follows or bool(shard or leader.data_shards),
             check_space=self._check_space,
-            progress=self._listener.progress,
+            progress=progress,
         )
+        reader.kept_after = snapshot.index if shard or summary.has_data_shards else reader.kept_after
         path = uploads.add("snapshots", msgspec.json.encode(snapshot), snapshot.index)
-        stored = uploads.finish()
-        return Point(
-            number=number,
-            base=number,
-            at_ms=max(leader.clock_ms, summary.clock_ms, 0 if newest is None else newest.at_ms),
-            writer=self._token,
-            release=__version__,
-            level=summary.level,
-            queues=summary.queues,
-            messages=summary.messages,
-            added_bytes=sum(ref.size for ref in stored.values()),
-            shards=[ShardPoint(0, stored[path], [], snapshot.index, snapshot.term)],
-        )
+        start = ShardPoint(shard, uploads.finish()[path], [], snapshot.index, snapshot.term)
+        draft.tails[shard] = LogTail(uploads, start, max(leader.clock_ms, summary.clock_ms))
+        draft.summaries.append(summary)
 
-    def _reusable(self, newest: Point, leader: BackupLogResponse) -> Snapshot | None:
+    def _keep_up(self, draft: _Draft) -> None:
+        """Spend some time on the logs of the shards whose snapshots are done. Replicas retain only so much of them."""
+        feed = self._feed
+        if draft.tails and feed.monotonic() >= draft.log_due_s:
+            until_s = feed.monotonic() + LOG_POLL_S
+            with suppress(LogGapError, ClusterUnavailableError):  # they are reported at the cut, if they last
+                while not read_once(self._readers, draft.tails, needs_cut=True) and feed.monotonic() < until_s:
+                    pass
+            draft.log_due_s = feed.monotonic() + LOG_POLL_S
+
+    def _reusable(self, newest: Point | None, shard: int, leader: BackupLogResponse) -> Snapshot | None:
         """Return the snapshot whose bodies the next one can reuse, or None. Raises `NotReusableError`."""
         catalog = self._catalog
+        if newest is None or shard not in newest.shard_numbers:
+            return None
         if newest.number != self._number:  # a later manifest is damaged, and pruning assumes an unbroken chain
             return None
-        if newest.shards[0].index > leader.applied_index:  # the nodes' disks were rolled back
+        if newest.part(shard).index > leader.applied_index:  # the nodes' disks were rolled back
             return None
         try:
-            previous = catalog.snapshot(newest)
-            sizes = self._destination.sizes(catalog.folder("bodies"))
+            previous = catalog.snapshot(newest, shard)
+            sizes = self._destination.sizes(catalog.folder("bodies", shard))
             for bodies in previous.bodies:
                 if (error := catalog.check_size(bodies.stored, sizes.get(bodies.stored.path))) is not None:
                     raise error
@@ -261,8 +303,6 @@ class Writer:
         return previous if leader.clock_ms - previous.full_ms < FULL_INTERVAL_MS else None
 
     def _commit(self, point: Point) -> None:
-        if self._feed.view().has_shard_map:
-            raise PermanentError("this release cannot back up a cluster with shards: no restore point was written")
         if not self._catalog.create_point(point):
             existing = self._catalog.point(point.number)
             if existing.writer != self._token:
@@ -281,85 +321,62 @@ class Writer:
     # --- the log ------------------------------------------------------------------------------------------------------
 
     def follow(self, until_s: float) -> bool:
-        """Write log points after the newest point until `until_s`. Return False at once if the log has a gap.
+        """Write log points after the newest point until `until_s`.
 
-        Raises `BackupError`, or `StoppedError` after writing a last point.
+        Return False at once if a log has a gap, or if there is a new shard. Raises `BackupError` or `StoppedError`.
         """
         feed, point = self._feed, self._read_newest()
         if point is None or point.number != self._number or point.number == self._gap_after:
+            self._gap_cause = str(LogGapError())
             return False
-        self._use_source(self._source)
+        for reader in map(self._reader, point.shard_numbers):
+            reader.use_source(reader.source)
         recorded_s = feed.monotonic()
         while feed.monotonic() < until_s:
-            tail = LogTail(self._catalog, point)
             try:
-                is_complete = self._fill(tail, min(until_s, feed.monotonic() + LOG_POINT_S))
-            except (StoppedError, ClusterUnavailableError):
-                self._commit_log(tail)  # if the cluster is lost, these entries exist nowhere else
-                raise
-            point = self._commit_log(tail)
-            if not is_complete:
-                self._gap_after = point.number
+                point = self._next_point(point, min(until_s, feed.monotonic() + LOG_POINT_S))
+            except (LogGapError, NewShardError) as error:
+                self._gap_after, self._gap_cause = self._number or 0, str(error)
                 return False
             if feed.monotonic() - recorded_s >= RECORD_S:
                 recorded_s = feed.monotonic()
                 self._record(point)
         return True
 
-    def _commit_log(self, tail: LogTail) -> Point:
-        """Write a point if `tail` has entries, and return the newest point."""
-        point = tail.finish(self._token)
-        if point is None:
-            return tail.previous
+    def _next_point(self, previous: Point, until_s: float) -> Point:
+        """Read the logs until `until_s`, write a point if they have grown, and return the newest point."""
+        feed, needs_cut = self._feed, len(previous.shards) > 1
+        tails = {
+            part.shard: LogTail(Uploads(self._catalog, previous.number + 1, part.shard), part, previous.at_ms)
+            for part in previous.shards
+        }
+        try:
+            while True:
+                is_drained = read_once(self._readers, tails, needs_cut=needs_cut)
+                if feed.monotonic() >= until_s:
+                    break
+                if is_drained:
+                    self._wait_until(min(until_s, feed.monotonic() + LOG_POLL_S))
+        except (StoppedError, ClusterUnavailableError, LogGapError, NewShardError):
+            if not needs_cut:
+                self._commit_log(previous, tails)  # if the cluster is lost, these entries exist nowhere else
+            raise
+        if needs_cut and not all(tail.is_empty for tail in tails.values()):
+            read_to_cut(self._readers, tails)
+        return self._commit_log(previous, tails)
+
+    def _commit_log(self, previous: Point, tails: dict[int, LogTail]) -> Point:
+        """Write a point if `tails` have entries, and return the newest point."""
+        if all(tail.is_empty for tail in tails.values()):
+            return previous
+        parts, sizes = zip(*(tail.finish() for tail in tails.values()), strict=True)
+        point = msgspec.structs.replace(
+            previous,
+            number=previous.number + 1,
+            at_ms=max(tail.at_ms for tail in tails.values()),
+            writer=self._token,
+            added_bytes=sum(sizes),
+            shards=list(parts),
+        )
         self._commit(point)
         return point
-
-    def _fill(self, tail: LogTail, until_s: float) -> bool:
-        """Add entries to `tail` until `until_s`. Return False if no replica has the next one."""
-        feed = self._feed
-        while True:
-            response = self._read_log(tail)
-            if response is None:
-                return False
-            tail.add(response.entries or [])
-            if feed.monotonic() >= until_s:
-                return True
-            if tail.index >= response.applied_index:
-                self._wait_until(min(until_s, feed.monotonic() + LOG_POLL_S))
-
-    def _read_log(self, tail: LogTail) -> BackupLogResponse | None:
-        """Return the next entries from any replica, or None if those that respond no longer have them."""
-        view, has_gap = self._feed.view(), False
-        if view.cluster not in ("", self._catalog.cluster):  # the node was restored or recovered meanwhile
-            return None
-        self._kept_after = tail.previous.shards[0].index
-        for node in sorted(view.sources, key=lambda name: name != self._source):
-            response = self._request_log(node, self._kept_after, tail)
-            if response is not None and response.entries is not None:
-                if node != self._source:
-                    self._use_source(node)
-                return response
-            has_gap |= response is not None
-        if not has_gap:
-            raise ClusterUnavailableError(f"no node can send the log; {view.cause}")
-        return None
-
-    def _use_source(self, node: str) -> None:
-        """Read the log from `node`, and let all other replicas release theirs."""
-        self._source = node
-        for other in set(self._feed.view().sources) - {node}:
-            self._feed.send(other, BackupLogRequest(0, 0, 0, None))
-
-    def _request_log(self, node: str, keep_after: int | None, tail: LogTail | None = None) -> BackupLogResponse | None:
-        """Return a replica's status and the entries after `tail`, or None if it does not respond."""
-        feed, number = self._feed, next(self._request_numbers)
-        if tail is None:
-            feed.send(node, BackupLogRequest(number, 0, 0, keep_after))
-        else:
-            feed.send(node, BackupLogRequest(number, tail.index, OBJECT_BYTES, keep_after, (tail.term, tail.at_ms)))
-        deadline_s = feed.monotonic() + REQUEST_TIMEOUT_S
-        while feed.monotonic() < deadline_s and node in feed.view().sources:
-            response = feed.receive(POLL_S)
-            if isinstance(response, BackupLogResponse) and response.number == number:
-                return response
-        return None

@@ -372,6 +372,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     """The requested entries as (term, payload), or None if the replica `node` cannot supply them.
 
     is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its cluster time.
+    data_shards: in shard 0, those of the applied map.
     """
 
     number: int
@@ -380,10 +381,30 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     applied_index: int = 0
     is_current: bool = False
     clock_ms: int = 0
+    data_shards: list[int] = []
 
 
-BackupRequest = BackupSnapshotRequest | BackupLogRequest
-BackupResponse = BackupSnapshotResponse | BackupLogResponse
+class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):
+    """Asks a leader to begin or to release a hold (`cluster.backup.cut`). Response: `BackupHoldResponse`."""
+
+    number: int
+    is_release: bool
+
+
+class BackupHoldResponse(msgspec.Struct, array_like=True, frozen=True, tag=30):
+    """Confirms a hold or its release, unless there is a `refusal`, which is a sentence without its subject.
+
+    index: the last entry before the hold. data_shards: in shard 0, those of the applied map.
+    """
+
+    number: int
+    refusal: str = ""
+    index: int = 0
+    data_shards: list[int] = []
+
+
+BackupRequest = BackupSnapshotRequest | BackupLogRequest | BackupHoldRequest
+BackupResponse = BackupSnapshotResponse | BackupLogResponse | BackupHoldResponse
 
 RESYNC_LEVEL = BACKUP_LEVEL = 8
 

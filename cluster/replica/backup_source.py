@@ -11,7 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import count
 
+from trimaran.cluster.leader.holds import CONFIRM_POLL_S, Holds
 from trimaran.cluster.network.wire import (
+    BackupHoldRequest,
+    BackupHoldResponse,
     BackupLogRequest,
     BackupLogResponse,
     BackupRequest,
@@ -25,6 +28,7 @@ from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
+from trimaran.storage.placement import find_ownership, read_shard_map
 
 ENTRY_OVERHEAD_BYTES = 1024
 """Added to the size of each entry, because a small entry occupies more of the log and of a tick than its payload."""
@@ -37,6 +41,8 @@ def refusal_of(node: str, request: BackupRequest) -> BackupResponse:
     """Return the response of a replica whose store is damaged."""
     if isinstance(request, BackupLogRequest):
         return BackupLogResponse(request.number, node, None)
+    if isinstance(request, BackupHoldRequest):
+        return BackupHoldResponse(request.number, "has a damaged leader")
     number = request.number
     return BackupSnapshotResponse(number, node, SnapshotChunk(0, number, refusal=_damaged(node)))
 
@@ -53,6 +59,7 @@ class _Reader:
     respond: Callable[[BackupResponse], None]
     keep_after: int | None = None
     log_request: BackupLogRequest | None = None
+    hold_request: BackupHoldRequest | None = None
 
 
 class BackupSource:
@@ -69,6 +76,8 @@ class BackupSource:
     ) -> None:
         """A copy of the state must leave `reserve_bytes` free, or the node would refuse sends."""
         self._engine, self._clock, self._tuning, self._monotonic = engine, clock, tuning, monotonic
+        self._store = store
+        self.holds = Holds(engine, monotonic)
         paced = replace(tuning, snapshot_tick_bytes=tuning.backup_tick_bytes)
         self._sender = SnapshotSender(store, paced, self._send, reserve_bytes)
         self._readers: dict[object, _Reader] = {}
@@ -79,6 +88,8 @@ class BackupSource:
     @property
     def next_s(self) -> float:
         """Monotonic time at which `step` must run."""
+        if self._readers and any(reader.hold_request is not None for reader in self._readers.values()):
+            return min(self._sender.next_s, self._monotonic() + CONFIRM_POLL_S)
         return self._sender.next_s
 
     def on_request(self, connection: object, request: BackupRequest, respond: Callable[[BackupResponse], None]) -> None:
@@ -89,6 +100,11 @@ class BackupSource:
         if isinstance(request, BackupLogRequest):
             reader.log_request, reader.keep_after = request, request.keep_after
             return
+        if isinstance(request, BackupHoldRequest):
+            reader.hold_request = request
+            if request.is_release:
+                self.holds.release(reader.name)
+            return
         if request.request.of_state and request.keeps_log:
             after = request.request.after
             reader.keep_after = after if reader.keep_after is None else min(after, reader.keep_after)
@@ -98,6 +114,7 @@ class BackupSource:
         """Release everything that was held for a connection."""
         if (reader := self._readers.pop(connection, None)) is not None:
             self._sender.forget(reader.name)
+            self.holds.forget(reader.name)
 
     def floors(self) -> list[int]:
         """Return the indexes from which the log is retained for backups."""
@@ -128,6 +145,28 @@ class BackupSource:
             if (request := reader.log_request) is not None:
                 reader.log_request = None
                 reader.respond(refusal_of(name, request) if is_damaged else self._read_log(request))
+            if (hold := reader.hold_request) is not None:
+                response = refusal_of(name, hold) if is_damaged else self._hold(reader.name, hold)
+                if response is not None:
+                    reader.hold_request = None
+                    reader.respond(response)
+
+    def _hold(self, owner: str, request: BackupHoldRequest) -> BackupHoldResponse | None:
+        """Begin a hold, or confirm a released one. Return None while the confirmation is pending."""
+        if (ownership := find_ownership(self._store)) is not None and ownership.is_fenced:
+            return BackupHoldResponse(request.number, "is handing names over to another shard")
+        if not request.is_release:
+            index = self.holds.begin(owner)
+            return BackupHoldResponse(request.number, "has changed its leader" if index is None else "", index or 0)
+        is_confirmed = self.holds.is_confirmed(owner)
+        if is_confirmed is None:
+            return None
+        self.holds.forget(owner)
+        refusal = "" if is_confirmed else "has changed its leader, or was released too late"
+        return BackupHoldResponse(request.number, refusal, data_shards=self._data_shards())
+
+    def _data_shards(self) -> list[int]:
+        return sorted(read_shard_map(self._store).shards)
 
     def _read_log(self, request: BackupLogRequest) -> BackupLogResponse:
         engine = self._engine
@@ -141,8 +180,9 @@ class BackupSource:
                 entries.append((entry.term, entry.payload))
                 left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
         is_current = engine.is_leader and engine.has_applied_own_term
+        clock_ms, shards = self._clock.stamp_ms(), self._data_shards()
         return BackupLogResponse(
-            request.number, engine.name, entries, engine.applied_index, is_current, self._clock.stamp_ms()
+            request.number, engine.name, entries, engine.applied_index, is_current, clock_ms, shards
         )
 
     def _continues(self, request: BackupLogRequest) -> bool:

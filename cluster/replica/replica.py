@@ -344,7 +344,8 @@ class Replica:
         return min(due_s, leadership.next_wakeup())
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
-        leadership.propose(now_s)
+        if now_s >= self.backups.holds.until_s:
+            leadership.propose(now_s)
         leadership.answer_reads()
         self.engine.replicate()
         self._outbox.release_outcomes()
@@ -399,7 +400,7 @@ class Replica:
             return
         leadership.hand_over_if_disk_full(now_s)
         leadership.refresh_scheduled_work()
-        if self._is_serving:
+        if self._is_serving and now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
             marker = self.scrub.due(self.clock.now_ms(), now_s)
             if marker is not None:
@@ -583,4 +584,4 @@ class Replica:
         wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s, self.backups.next_s)
         if self._leadership is None or self._health.must_step_down or self._upgrades.holds_requests:
             return wakeup_s
-        return min(wakeup_s, self._leadership.next_wakeup())
+        return min(wakeup_s, max(self._leadership.next_wakeup(), self.backups.holds.until_s))

@@ -17,6 +17,7 @@ from trimaran.storage.database.lmdb_state import trimming
 from trimaran.storage.database.lmdb_tables import Error, Tables, open_tables
 from trimaran.storage.database.snapshots import READ_BYTES
 from trimaran.storage.levels import decode_level
+from trimaran.storage.records.shards import decode_shard_map
 
 _QUEUES = keys.queue_key(0)[:1]
 
@@ -32,6 +33,7 @@ class StateSummary(NamedTuple):
     level: int
     queues: int
     messages: int
+    has_data_shards: bool
 
 
 class SnapshotReader:
@@ -62,10 +64,10 @@ class SnapshotReader:
     def summarize(self) -> StateSummary:
         """Read and verify every record."""
         clock_ms = queues = messages = 0
-        level = decode_level(None)
+        level, has_data_shards = decode_level(None), False
 
         def verified() -> Iterator[tuple[bytes, bytes]]:
-            nonlocal clock_ms, level, queues, messages
+            nonlocal clock_ms, level, queues, messages, has_data_shards
             for view, stored in txn.cursor(db=self._tables.state):
                 key = bytes(view)
                 value = check_value(key, stored)
@@ -77,11 +79,13 @@ class SnapshotReader:
                     clock_ms = records.decode_shard(value).clock_ms
                 elif key == keys.LEVEL_KEY:
                     level = decode_level(value)
+                elif key == keys.SHARD_MAP_KEY:
+                    has_data_shards = bool(decode_shard_map(value).shards)
                 yield key, value
 
         with self._tables.env.begin(buffers=True) as txn:
             digest = digest_span(verified(), WHOLE, (0, 0), self._trim).digest
-        return StateSummary(digest, clock_ms, level, queues, messages)
+        return StateSummary(digest, clock_ms, level, queues, messages, has_data_shards)
 
 
 @contextmanager

@@ -30,19 +30,19 @@ class Oracle:
 
     def __init__(self, monkeypatch):
         self.payloads, self.digests = {}, {}
-        apply, found_cluster = Replica.apply, restore._found_cluster
+        apply, found_shard = Replica.apply, restore._found_shard
 
         def recording(replica, index, term, payload):
             apply(replica, index, term, payload)
             if index not in self.payloads:
                 self.payloads[index], self.digests[index] = payload, digest_of(replica._store)
 
-        def checking(store, restoration):
+        def checking(store, restoration, *more):
             self._check(store, restoration.point.shards[0].index)
-            return found_cluster(store, restoration)
+            return found_shard(store, restoration, *more)
 
         monkeypatch.setattr(Replica, "apply", recording)
-        monkeypatch.setattr(restore, "_found_cluster", checking)
+        monkeypatch.setattr(restore, "_found_shard", checking)
         self.checked = set()
 
     def _check(self, store, index):

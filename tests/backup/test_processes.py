@@ -168,7 +168,7 @@ async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_s
             async def has_the_key() -> bool:
                 points = sorted(backups[0].glob("*/points/0*"))
                 catalog = Catalog(Directory(backups[0]), Codec(None), points[0].parts[-3])
-                return any(b"admin" in catalog.read(ref) for ref in catalog.log_of(catalog.point(len(points))))
+                return any(b"admin" in catalog.read(ref) for ref in catalog.logs_of(catalog.point(len(points)))[0])
 
             await eventually(has_the_key, "the access key is in a log point")
             node.process.terminate()  # the node does not wait for the backup's connection

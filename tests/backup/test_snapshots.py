@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from tests.backup.harness import KEY, BackedUpCluster, RestoredCluster, restored_bodies
-from trimaran.cluster.backup import snapshot, writer
+from trimaran.cluster.backup import shard_reader, snapshot, writer
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError, StoppedError
 from trimaran.cluster.backup.objects import Codec
@@ -227,7 +227,7 @@ def test_backup_of_an_older_release_fails_with_a_remedy(tmp_path):
 
 @pytest.mark.extended
 def test_scheduled_backup_outlasts_a_cluster_without_a_leader(single, monkeypatch):
-    monkeypatch.setattr(writer, "LEADER_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(shard_reader, "LEADER_TIMEOUT_S", 0.2)
     single.stop("a")
     with pytest.raises(ClusterUnavailableError, match="no leader"):
         single.back_up()

@@ -17,6 +17,7 @@ from trimaran.api.input.addresses import Address
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
 from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
+from trimaran.cluster.replica.layout import read_layout
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
@@ -101,6 +102,8 @@ def serve(config: Config) -> int:
             _check_ports(config)  # so that a failed first start leaves no directory behind
         identity = claim_directory(config.data, config.node, config.members)
         _check_ports(config)
+        if not config.raft and read_layout(config.data).shard_map.shards:
+            raise IdentityError(f"{config.data} has data shards, which need a Raft address: add --raft HOST:PORT")
         ensure_private_folder(config.data / "shard-0")
         (config.data / "shard-0").chmod(0o700)  # access to its socket gives full control
         if not config.peers and config.seal_key is None:

@@ -69,10 +69,11 @@ def open_codec(key: Path | None, plain: bool) -> Codec:
     return Codec(None if key is None else read_key(key))
 
 
-def load_config(file: Path | None, data: Path | None) -> Config:
+def load_config(file: Path | None, data: Path | None, raft: str | None = None) -> Config:
     """Return a node's settings, from the same sources as `trimaran serve`. Raises `UsageError`."""
     try:
-        return load({} if data is None else {"data": str(data)}, os.environ, file)
+        flags = {name: str(value) for name, value in (("data", data), ("raft", raft)) if value is not None}
+        return load(flags, os.environ, file)
     except ConfigError as error:
         raise UsageError(str(error)) from error
 

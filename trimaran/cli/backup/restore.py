@@ -32,11 +32,12 @@ from trimaran.cli.backup.options import (
     load_config,
     reported,
 )
+from trimaran.cli.backup.ports import ShardPorts, check_own_ports, offered_ports
 from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_stderr
 from trimaran.cluster.backup import restore as restoring
-from trimaran.cluster.backup.catalog import Catalog
+from trimaran.cluster.backup.catalog import Catalog, Point
 from trimaran.cluster.backup.peers import started_peers
-from trimaran.cluster.backup.restore import Restoration
+from trimaran.cluster.backup.restoration import Restoration
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.node.config import Config
 from trimaran.node.serve import check_certificates, is_unsealed, seal_key, tls_files
@@ -58,12 +59,17 @@ def restore(
         str | None, Parameter(help="The id that the first node's restore printed. Give it on every other node.")
     ] = None,
     without_keys: Annotated[bool, Parameter(help="Remove all access keys, so that no seal key is needed.")] = False,
+    raft: Annotated[
+        str | None, Parameter(help="The node's Raft address. A single node needs one for a backup with shards.")
+    ] = None,
+    shard_ports: ShardPorts = None,
     json: Json = False,
 ) -> int:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
 
     The new cluster consists of the peers in the node's settings. Without peers it is a single node, such as a copy of
-    production on a laptop. Start the nodes, and then run `trimaran cluster resume`.
+    production on a laptop. Start the nodes, and then run `trimaran cluster resume`. Data shards are dealt out to the
+    peers, three replicas each, and every node downloads only its own.
 
     ```
     trimaran backup restore s3://bucket/prod --key backup.key --config node.toml --at 2027-01-09T03:12:00Z
@@ -72,30 +78,44 @@ def restore(
     """
     if config is None and data is None:
         raise UsageError("give the node's --config, or --data for a single node")
-    settings = load_config(config, data)
-    peers = dict(settings.members)
+    settings = load_config(config, data, raft)
+    peers, ports = dict(settings.members), offered_ports(settings, shard_ports or [])
     with reported(), _interrupted_by_sigterm():
         restoring.check_empty(settings.data)
         catalogs = find_catalogs(destination, key, plain, cluster)
         if restore_id is None:
-            restoration = Restoration(*choose_point(catalogs, at), peers, without_keys, _now_ms())
+            restoration = Restoration(*choose_point(catalogs, at), peers, without_keys, _now_ms(), ports)
+            _check_raft(restoration.point, settings)
         else:
-            restoration = _from_id(restore_id.strip(), catalogs, peers, without_keys)
+            restoration = _from_id(restore_id.strip(), catalogs, settings, without_keys, ports)
+        check_own_ports(restoration, settings)
         _refuse_if_running(restoration, settings)
         restoring.restore(restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines())
     point, others = restoration.point, sorted(peers.keys() - {settings.node})
     if json:
         facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
-        print_json(facts | {"restore_id": restoration.restore_id})
+        shards = [{"shard": shard, "ports": ports} for shard, ports in restoration.places.items()]
+        print_json(facts | {"restore_id": restoration.restore_id, "data_shards": shards})
         return Exit.DONE
     print_line(f"Restored point {point.number} of {timestamp(point.at_ms)} as the new cluster {restoration.cluster}.")
+    for shard, places in restoration.places.items():
+        print_line(f"Shard {shard} is on {', '.join(f'{node} (port {port})' for node, port in places.items())}.")
     if others and restore_id is None:
         print_line(f"On {', '.join(others)}, run the same command with: --restore-id {restoration.restore_id}")
     print_line("Messages sent after that time are missing. Messages acked after it will be delivered again.")
     if not without_keys:
         print_line("Access keys are as they were then, and need the same seal key.")
-    print_line(f"Start the {'nodes' if others else 'node'}, and end the pause with: trimaran cluster resume")
+    nodes = "nodes" if others else f"node with --raft {settings.raft}" if restoration.places else "node"
+    print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
     return Exit.DONE
+
+
+def _check_raft(point: Point, config: Config) -> None:
+    if len(point.shards) > 1 and not config.raft:
+        raise UsageError(
+            "this backup has shards, which need a Raft address even on a single node: add --raft 127.0.0.1:7800, both "
+            "here and to trimaran serve"
+        )
 
 
 def _now_ms() -> int:
@@ -112,7 +132,9 @@ def _interrupted_by_sigterm() -> Iterator[None]:
         signal.signal(signal.SIGTERM, previous)
 
 
-def _from_id(text: str, catalogs: dict[Catalog, list[int]], peers: dict[str, str], without_keys: bool) -> Restoration:
+def _from_id(
+    text: str, catalogs: dict[Catalog, list[int]], config: Config, without_keys: bool, ports: dict[str, list[int]]
+) -> Restoration:
     """Return the restoration of the first node. Its id decides the point, so --at has no effect."""
     parts = _RESTORE_ID.fullmatch(text)
     if parts is None:
@@ -122,12 +144,14 @@ def _from_id(text: str, catalogs: dict[Catalog, list[int]], peers: dict[str, str
     if not candidates:
         raise CommandError(f"the destination has no point {number}: use the destination of the first node's restore")
     for catalog in candidates:
-        restoration = Restoration(catalog, catalog.point(number), peers, without_keys, began_ms)
+        restoration = Restoration(catalog, catalog.point(number), dict(config.members), without_keys, began_ms, ports)
+        _check_raft(restoration.point, config)
         if restoration.restore_id == text:
             return restoration
     raise UsageError(
         "--restore-id does not match: all nodes must be restored from the same destination, with the same peers, and "
-        "all with or all without --without-keys"
+        "all with or all without --without-keys. If the backup has shards and the nodes' shard_ports differ, give "
+        "every restore the same --shard-ports"
     )
 
 
@@ -191,7 +215,8 @@ def verify(
                 raise damage[-1]
         if deep:
             defaults = Config()
-            restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms())
+            ports = {defaults.node: range(1, len(point.shards))}  # the node is never started
+            restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms(), ports)
             with tempfile.TemporaryDirectory(prefix="trimaran-verify-") as folder:
                 bytes_max = max(defaults.store_bytes_max, shutil.disk_usage(folder).free)
                 restoring.restore(restoration, Path(folder), defaults.node, bytes_max, ProgressLines(), rereads=True)

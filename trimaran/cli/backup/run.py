@@ -129,7 +129,7 @@ async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
     def in_thread() -> None:
         os.nice(NICENESS)  # on Linux, only this thread and those that it starts
         try:
-            work(connection)
+            work(connection.feed())
             result.set_result(True)
         except StoppedError:
             result.set_result(False)

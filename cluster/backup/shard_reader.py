@@ -1,0 +1,117 @@
+"""The backup process's requests to one shard: for its leader's status, for its log, and for a hold."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import TypeVar
+
+from trimaran import __version__
+from trimaran.cluster.backup.catalog import OBJECT_BYTES
+from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError
+from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.backup.log_tail import LogTail
+from trimaran.cluster.backup.snapshot import POLL_S
+from trimaran.cluster.network.wire import BackupHoldRequest, BackupHoldResponse, BackupLogRequest, BackupLogResponse
+
+LEADER_TIMEOUT_S = 10.0
+"""How long a snapshot or a cut waits for a leader."""
+
+REQUEST_TIMEOUT_S = 5.0
+WAIT_S = 60.0
+"""The longest single wait on the feed."""
+
+_Response = TypeVar("_Response", BackupLogResponse, BackupHoldResponse)
+
+
+class ShardReader:
+    """Reads from the replicas of one shard. Methods raise `BackupError` and `StoppedError`."""
+
+    def __init__(self, feed: Feed) -> None:
+        self.feed = feed
+        self.cluster = ""
+        """The cluster of the leader that responded last."""
+        self.source = ""
+        """The replica that retains the log for this process."""
+        self.kept_after: int | None = None
+        """The index after which it was last asked to retain the log."""
+        self._numbers = count(1)
+
+    def wait_until(self, until_s: float) -> None:
+        """Wait, but not beyond a request to stop."""
+        while (left_s := until_s - self.feed.monotonic()) > 0:
+            self.feed.receive(min(left_s, WAIT_S))
+
+    def ask_leader(self) -> BackupLogResponse:
+        """Return the status of a leader that has applied every acknowledged write."""
+        feed = self.feed
+        deadline_s = feed.monotonic() + LEADER_TIMEOUT_S
+        while True:
+            view = feed.view()
+            if view.leader in view.outdated:
+                raise PermanentError(
+                    f"the release on {', '.join(view.outdated)} cannot serve backups: upgrade every node to "
+                    f"{__version__} or later. Until then, copy the data directory of a stopped node"
+                )
+            kept_after = self.kept_after if view.leader == self.source else None
+            response = self._request_log(view.leader, kept_after) if view.leader in view.sources else None
+            if response is not None and response.is_current and view.cluster:
+                self.cluster = view.cluster
+                return response
+            if feed.monotonic() > deadline_s:
+                raise ClusterUnavailableError(view.cause)
+            self.wait_until(feed.monotonic() + POLL_S)
+
+    # --- the log ------------------------------------------------------------------------------------------------------
+
+    def read_log(self, tail: LogTail) -> BackupLogResponse | None:
+        """Return the next entries from any replica, or None if those that respond no longer have them."""
+        view, has_gap = self.feed.view(), False
+        if view.cluster not in ("", tail.cluster):  # the node was restored or recovered meanwhile
+            return None
+        self.kept_after = tail.start.index
+        for node in sorted(view.sources, key=lambda name: name != self.source):
+            response = self._request_log(node, self.kept_after, tail)
+            if response is not None and response.entries is not None:
+                if node != self.source:
+                    self.use_source(node)
+                return response
+            has_gap |= response is not None
+        if not has_gap:
+            raise ClusterUnavailableError(f"no node can send the log; {view.cause}")
+        return None
+
+    def use_source(self, node: str) -> None:
+        """Read the log from `node`, and let all other replicas release theirs."""
+        self.source = node
+        for other in set(self.feed.view().sources) - {node}:
+            self.feed.send(other, BackupLogRequest(0, 0, 0, None))
+
+    def release_log(self) -> None:
+        """Let all replicas release the log."""
+        self.use_source("")
+
+    def _request_log(self, node: str, keep_after: int | None, tail: LogTail | None = None) -> BackupLogResponse | None:
+        """Return a replica's status and the entries after `tail`, or None if it does not respond."""
+        feed, number = self.feed, next(self._numbers)
+        if tail is None:
+            feed.send(node, BackupLogRequest(number, 0, 0, keep_after))
+        else:
+            feed.send(node, BackupLogRequest(number, tail.index, OBJECT_BYTES, keep_after, (tail.term, tail.at_ms)))
+        return self.await_response(BackupLogResponse, node, number, feed.monotonic() + REQUEST_TIMEOUT_S)
+
+    # --- holds --------------------------------------------------------------------------------------------------------
+
+    def send_hold(self, node: str, *, is_release: bool) -> int:
+        """Ask the leader `node` to begin or to release a hold, and return the request's number."""
+        number = next(self._numbers)
+        self.feed.send(node, BackupHoldRequest(number, is_release))
+        return number
+
+    def await_response(self, kind: type[_Response], node: str, number: int, deadline_s: float) -> _Response | None:
+        """Return the response to a request, or None if it has not arrived by `deadline_s`."""
+        feed = self.feed
+        while feed.monotonic() < deadline_s and node in feed.view().sources:
+            response = feed.receive(POLL_S)
+            if isinstance(response, kind) and response.number == number:
+                return response
+        return None
