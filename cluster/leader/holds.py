@@ -62,7 +62,7 @@ class Holds:
         engine, hold = self._engine, self._holds.get(owner)
         if hold is None or hold.released_s >= hold.until_s or not engine.is_leader or engine.current_term != hold.term:
             return False
-        return True if engine.confirmed_since() >= hold.released_s and engine.applied_index >= hold.index else None
+        return True if engine.confirmed_since() > hold.released_s and engine.applied_index >= hold.index else None
 
     def forget(self, owner: str) -> None:
         """End a hold without a confirmation."""

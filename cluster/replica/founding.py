@@ -40,6 +40,11 @@ def is_fence_of(change: int) -> Callable[[bytes], bool]:
     )
 
 
+def is_copy(store: Store) -> bool:
+    """Whether a store still follows the parent of its shard."""
+    return bool(store.meta(_COPY_META))
+
+
 def prepare_store(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
     """Bring the store of the replica `name` into line with the map. Call this whenever the store is opened.
 

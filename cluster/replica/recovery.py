@@ -17,13 +17,12 @@ immediately and is committed like any other entry.
 Only one node is recovered, because two survivors that were recovered separately would form two clusters. The node with
 the newest log becomes the cluster. The others join it with empty directories and new names.
 
-A node has one store per shard. All stores are opened before the first is changed, and all get the same new cluster id.
-If the recovery is interrupted between two stores, running it again gives all of them the same id.
+A cluster with shards is recovered shard by shard instead, and keeps its id (`cluster.replica.shard_recovery`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -33,12 +32,18 @@ import msgspec
 from trimaran.cluster.raft.enrollment import ADOPTED_META, REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import is_trusted, mark_initialized
+from trimaran.cluster.replica.founding import is_copy
 from trimaran.cluster.replica.identity import Identity, read, store_name
+from trimaran.cluster.replica.layout import Layout, directory_of, read_layout
 from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
 from trimaran.storage.base.disk import STORE
-from trimaran.storage.base.protocols import Store
+from trimaran.storage.base.protocols import StorageFailure, Store
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
+from trimaran.storage.operations.shards.operations import PutShardMap
+from trimaran.storage.placement import read_shard_map
 from trimaran.storage.queries.shard import clock_ms
 
 _CACHE_BYTES = 1024 * 1024
@@ -93,17 +98,24 @@ def summarize(store: Store, founders: Membership) -> StoreSummary:
 
 def recover(store: Store, founders: Membership, node: str, address: str, cluster: str) -> Membership:
     """Make `node`, the owner of this store, the only member of a new `cluster`. Raises `NotRecoverableError`."""
-    summary = summarize(store, founders)
-    removed = {*summary.membership.removed, *summary.membership.members} - {node}
-    membership_after = Membership(cluster, {node: address}, {}, tuple(sorted(removed)))
+    membership = _alone(summarize(store, founders).membership, node, address, cluster)
+    _append_membership(store, founders, membership, 1)
+    return membership
+
+
+def _alone(before: Membership, node: str, address: str, cluster: str) -> Membership:
+    return Membership(cluster, {node: address}, {}, tuple(sorted({*before.removed, *before.members} - {node})))
+
+
+def _append_membership(store: Store, founders: Membership, membership: Membership, term_gap: int) -> None:
+    term = summarize(store, founders).term + term_gap
     store.begin()
     journal = Journal(store, _CACHE_BYTES)
-    journal.append(journal.last_index + 1, summary.term + 1, encode_membership(membership_after))
-    journal.set_hard_state(summary.term + 1, None)
+    journal.append(journal.last_index + 1, term, encode_membership(membership))
+    journal.set_hard_state(term, None)
     mark_initialized(store)
     store.set_meta(REMOVED_META, b"")
     store.commit()
-    return membership_after
 
 
 class SurvivorShard(NamedTuple):
@@ -113,13 +125,33 @@ class SurvivorShard(NamedTuple):
     directory: Path
     store: DiskStore
     damage: str | None
+    replica: str = ""
+    """The replica's name."""
+
+    def impose(self, founders: Membership, membership: Membership, term_gap: int = 1) -> None:
+        """Replace the membership, in a later term. Raises `StorageFailure` or `OSError`."""
+        _append_membership(self.store, founders, membership, term_gap)
+        write_members(self.directory, membership)
+        record = read_damage_record(self.directory)
+        if record is not None and record.is_diverged:
+            remove_damage_record(self.directory)  # the state is intact, and its intended replacement is gone
 
 
 class Survivor(NamedTuple):
-    """The data directory of a stopped node, with all its stores open. Use `with survivor(directory) as node`."""
+    """The data directory of a stopped node, with its stores open. Use `with survivor(directory) as node`.
+
+    shards: shard 0 comes first. unusable: why this node's replica of a data shard is missing from them.
+    """
 
     identity: Identity
     shards: list[SurvivorShard]
+    layout: Layout = Layout()
+    unusable: Mapping[int, str] = {}
+
+    @property
+    def has_shards(self) -> bool:
+        """Whether the cluster has data shards, or was creating its first."""
+        return bool(self.layout.shard_map.replicas)
 
     @property
     def founders(self) -> Membership:
@@ -138,14 +170,12 @@ class Survivor(NamedTuple):
         return [summarize(shard.store, self.founders) for shard in self.shards]
 
     def recover(self, address: str, cluster: str) -> Membership:
-        """Make the node the only member of a new `cluster`, in every shard. Raises `StorageFailure`, `OSError`."""
-        for shard in self.shards:
-            membership_after = recover(shard.store, self.founders, self.identity.node, address, cluster)
-            write_members(shard.directory, membership_after)
-            record = read_damage_record(shard.directory)
-            if record is not None and record.is_diverged:
-                remove_damage_record(shard.directory)  # the state is intact, and its intended replacement is gone
-        return membership_after
+        """Make a node without data shards the only member of a new `cluster`. Raises `StorageFailure`, `OSError`."""
+        assert not self.has_shards
+        shard = self.shards[0]
+        membership = _alone(summarize(shard.store, self.founders).membership, self.identity.node, address, cluster)
+        shard.impose(self.founders, membership)
+        return membership
 
 
 @contextmanager
@@ -155,23 +185,61 @@ def survivor(data: Path) -> Iterator[Survivor]:
     Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also if the node is running) or `StorageFailure`.
     """
     identity = read(data)
-    directories = sorted(path for path in data.glob("shard-[0-9]*") if path.is_dir())
-    if not directories or any(not (path / STORE).exists() for path in directories):
-        raise NotRecoverableError("it has no store, or the store of a shard is missing")
-    if any("." in path.name for path in directories) or (data / "shards.json").exists():
-        raise NotRecoverableError("this release cannot recover a cluster with shards")
     with ExitStack() as stack:
-        shards = []
-        for directory in directories:
-            number = int(directory.name.removeprefix("shard-"))
-            store = DiskStore(
-                directory,
-                bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _HEADROOM_BYTES,
-                identity=store_name(number, identity.node, identity.cluster),
-            )
-            stack.callback(store.close)
-            if store.damage is not None:
-                raise store.damage
-            record = read_damage_record(directory)
-            shards.append(SurvivorShard(number, directory, store, record.cause if record is not None else None))
-        yield Survivor(identity, shards)
+        shards, unusable = [_open(stack, data, identity, identity.node)], {}
+        layout = _latest_layout(data, shards[0].store, configured(identity.members, identity.cluster))
+        shard_map = layout.shard_map
+        for name in layout.replicas_on(identity.node):
+            if (number := shard_of(name)) in shard_map.shards and name in shard_map.shards[number].replicas:
+                try:
+                    shards.append(_open_data_shard(stack, data, identity, name))
+                except (NotRecoverableError, StorageFailure) as error:
+                    unusable[number] = f"its replica of shard {number} cannot be used ({error})"
+        yield Survivor(identity, sorted(shards, key=lambda shard: shard.number), layout, unusable)
+
+
+def _latest_layout(data: Path, store: Store, founders: Membership) -> Layout:
+    """Return the layout with the last map in the log of shard 0, which a recovery would commit."""
+    layout, journal = read_layout(data), Journal(store, _CACHE_BYTES)
+    shard_map = read_shard_map(store)
+    for index in range(journal.applied_index + 1, journal.last_index + 1):
+        payload = journal.entry(index).payload
+        for item in decode_entry(payload)[1] if payload[0] == ENTRY_KIND else ():
+            if isinstance(put := item.operation, PutShardMap) and put.shard_map.version == shard_map.version + 1:
+                shard_map = put.shard_map
+    if shard_map.version <= layout.shard_map.version:
+        return layout
+    membership = summarize(store, founders).membership
+    nodes = {name: address for name, address in membership.members.items() if not shard_of(name)}
+    return Layout(membership.cluster, nodes, shard_map)
+
+
+def _open(stack: ExitStack, data: Path, identity: Identity, name: str) -> SurvivorShard:
+    directory, number = directory_of(data, name), shard_of(name)
+    if not (directory / STORE).exists():
+        raise NotRecoverableError("it has no store")
+    store = DiskStore(
+        directory,
+        bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _HEADROOM_BYTES,
+        identity=store_name(number, name, identity.cluster),
+    )
+    stack.callback(store.close)
+    if store.damage is not None:
+        raise store.damage
+    record = read_damage_record(directory)
+    return SurvivorShard(number, directory, store, record.cause if record is not None else None, name)
+
+
+def _open_data_shard(stack: ExitStack, data: Path, identity: Identity, name: str) -> SurvivorShard:
+    shard = _open(stack, data, identity, name)
+    if is_copy(shard.store):
+        raise NotRecoverableError("it has not learned of its split yet; start the node once, and stop it again")
+    # The log of a new replica starts with that of the shard's parent, which is of no use by itself.
+    if shard.store.last_index <= 1 or not _has_own_entries(shard):
+        raise NotRecoverableError("it had not copied the shard yet")
+    return shard
+
+
+def _has_own_entries(shard: SurvivorShard) -> bool:
+    voters = summarize(shard.store, configured([])).membership.voters
+    return any(shard_of(name) == shard.number for name in voters)

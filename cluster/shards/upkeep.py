@@ -14,6 +14,7 @@ from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.shards.recovered import drop_lost_replicas
 from trimaran.storage.operations.levels import RaiseLevel
 
 UPKEEP_S = 1.0
@@ -69,6 +70,8 @@ class Upkeep:
         report, directory = client.leader_report(), router.leader_report()
         if report is None or directory is None:
             return
+        with suppress(ClusterError):
+            await drop_lost_replicas(router, shard)
         if report.level < directory.level:
             await router.ask_optional(shard, RaiseLevel(directory.level))
         for member in report.members:

@@ -11,15 +11,24 @@ from cyclopts import Parameter
 from trimaran.api.http.times import timestamp
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_stderr, print_table
+from trimaran.cluster.raft.names import node_of
 
 if TYPE_CHECKING:
-    from trimaran.cluster.replica.recovery import StoreSummary, Survivor
+    from trimaran.cluster.replica.recovery import StoreSummary, Survivor, SurvivorShard
+    from trimaran.cluster.replica.shard_recovery import ShardRecovery
 
 
 def recover(
     *,
     data: Annotated[UserPath, Parameter(help="The stopped node's data directory.")],
-    force: Annotated[bool, Parameter(help="Turn this node into a new single-node cluster.")] = False,
+    force: Annotated[bool, Parameter(help="Recover, instead of only describing the directory.")] = False,
+    shard: Annotated[
+        list[int] | None, Parameter(help="A data shard to recover from this node's replica. Repeatable.", negative=())
+    ] = None,
+    lost: Annotated[
+        str | None,
+        Parameter(help="With shards: the nodes that are gone for good, as n2,n3, if shard 0 has lost its majority."),
+    ] = None,
     confirm: Annotated[str | None, Parameter(help="The cluster's name, to confirm without a prompt.")] = None,
     address: Annotated[
         str | None, Parameter(help="HOST:PORT of the node's Raft port. Default: the recorded address.")
@@ -39,9 +48,18 @@ def recover(
     Without --force, the command only describes the directory. With it, and after you type the cluster's name, the node
     becomes a single-node cluster with a new name. Writes that the others acknowledged without this node are lost. A
     lost node that comes back is rejected: empty its directory, give it a new name, and add it.
+
+    A cluster with shards keeps its name, and only the shards that have lost their majority are recovered. --shard
+    recovers a data shard. --lost recovers shard 0, and the data shards that have no replica left on another node.
+
+    ```
+    trimaran recover --data /var/lib/trimaran --force --shard 2
+    trimaran recover --data /var/lib/trimaran --force --lost n2,n3
+    ```
     """
     from trimaran.cluster.replica.identity import IdentityError
     from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
+    from trimaran.cluster.replica.shard_recovery import plan_recovery
     from trimaran.storage.base.disk import UnusableError
     from trimaran.storage.base.protocols import StorageFailure
 
@@ -51,11 +69,20 @@ def recover(
             _show(node, found, json=json)
             if not force:
                 return Exit.DONE
-            own = address or node.address
+            _check_choice(node, bool(shard or lost))
+            own = address or node.address or node.layout.nodes.get(name)
             if not own:
                 raise UsageError(f"no address of {name} is recorded: give its --raft with --address")
             _check_address(own)
-            _warn(node, found)
+            if node.has_shards:
+                gone = [each.strip() for each in lost.split(",")] if lost else []
+                plan = plan_recovery(node, shard or [], gone, own)
+                _warn_of_shards(node, found, plan)
+                _confirm(found[0].membership.cluster, confirm)
+                plan.apply(node)
+                _print_next_steps(name, plan)
+                return Exit.DONE
+            _warn(node, found[0])
             _confirm(found[0].membership.cluster, confirm)
             alone = node.recover(own, secrets.token_hex(8))
     except (IdentityError, UnusableError) as error:
@@ -69,6 +96,16 @@ def recover(
         f"trimaran cluster add, under names other than {', '.join(alone.removed) or 'its own'}"
     )
     return Exit.DONE
+
+
+def _check_choice(node: Survivor, has_chosen: bool) -> None:
+    if node.has_shards and not has_chosen:
+        raise UsageError(
+            "this cluster has shards, so say what to recover: --shard N for a data shard without a majority, or --lost "
+            "with the nodes that are gone for good if shard 0 has none. Nothing was done"
+        )
+    if has_chosen and not node.has_shards:
+        raise UsageError("this cluster has no data shards: leave out --shard and --lost")
 
 
 def _check_address(text: str) -> None:
@@ -97,6 +134,8 @@ def _show(node: Survivor, found: list[StoreSummary], *, json: bool) -> None:
         }
         for shard, each in zip(node.shards, found, strict=True)
     ]
+    for cause in node.unusable.values():
+        print_stderr(f"{node.identity.node}: {cause}")
     if json:
         print_json({"shards": facts})
         return
@@ -108,41 +147,81 @@ def _formatted(value: Any) -> Any:
     return ", ".join(value) if isinstance(value, list) else value
 
 
-def _warn(node: Survivor, found: list[StoreSummary]) -> None:
-    name = node.identity.node
-    others = sorted({other for each in found for other in each.membership.members} - {name})
-    warnings = []
-    for shard, each in zip(node.shards, found, strict=True):
-        of = f"shard {shard.number}: " if len(found) > 1 else ""
-        at = f" at {timestamp(each.clock_ms)}, cluster time" if each.clock_ms else ""
-        warnings.append(
-            f"{of}this node's log ends with entry {each.last_index} of term {each.last_term}{at}. Later writes "
-            "are LOST. That includes acks, so messages that were already processed may be delivered again."
-        )
-        if each.last_index > each.applied_index:
-            warnings.append(
-                f"{of}{each.last_index - each.applied_index} entries here are not known to be acknowledged. They are "
-                "kept: requests whose outcome was unknown may take effect."
-            )
-        if not each.is_complete:
-            warnings.append(
-                f"{of}this replica is NOT COMPLETE: the node had lost data, and may not have caught up again. "
-                "Recover another node if there is one."
-            )
-        if shard.damage is not None:
-            warnings.append(f"{of}this store is DAMAGED: {shard.damage}. Recover another node if there is one.")
-        if each.is_removed:
-            warnings.append(
-                f"{of}the cluster had REMOVED this node: its data is outdated. Recover another if possible."
-            )
-    if others:
+def _warn(node: Survivor, found: StoreSummary) -> None:
+    warnings = _losses(node.shards[0], found)
+    if others := sorted(found.membership.members.keys() - {node.identity.node}):
         warnings.append(
             f"{', '.join(others)} can never rejoin with their data or their names. Make sure that they "
             "stay down: if a majority of them restarts, it will serve clients as the old cluster."
         )
-    print_stderr(
-        "\n".join(["", "You are about to turn this node into a new cluster:", *(f"  - {d}" for d in warnings)])
-    )
+    _print_warnings("You are about to turn this node into a new cluster:", warnings)
+
+
+def _warn_of_shards(node: Survivor, found: list[StoreSummary], plan: ShardRecovery) -> None:
+    summaries, warnings = {shard.number: each for shard, each in zip(node.shards, found, strict=True)}, []
+    for shard, after in sorted(plan.changes, key=lambda change: change[0].number):
+        each = summaries[shard.number]
+        lines = _losses(shard, each)
+        dropped = ", ".join(sorted({node_of(name) for name in each.membership.members.keys() - after.members.keys()}))
+        if shard.number and dropped:
+            lines.append(
+                f"the replicas on {dropped} will be DELETED, even if they are intact or newer. Never recover this "
+                "shard on a second node."
+            )
+        elif not shard.number:
+            lines.append(
+                f"{dropped} can never rejoin with their data or their names. Make sure that they stay down: if a "
+                "majority of them restarts, it will serve clients as the old cluster."
+            )
+            if kept := ", ".join(name for name in after.learners if name == node_of(name)):
+                lines.append(f"this node's log must be at least as new as those of {kept}, which remain members.")
+        warnings += [f"shard {shard.number}: {line}" for line in lines]
+    _print_warnings("You are about to recover shards from this node alone:", warnings)
+
+
+def _losses(shard: SurvivorShard, each: StoreSummary) -> list[str]:
+    """Describe what the recovery of one store loses."""
+    at = f" at {timestamp(each.clock_ms)}, cluster time" if each.clock_ms else ""
+    warnings = [
+        f"this node's log ends with entry {each.last_index} of term {each.last_term}{at}. Later writes "
+        "are LOST. That includes acks, so messages that were already processed may be delivered again."
+    ]
+    if each.last_index > each.applied_index:
+        warnings.append(
+            f"{each.last_index - each.applied_index} entries here are not known to be acknowledged. They are "
+            "kept: requests whose outcome was unknown may take effect."
+        )
+    if not each.is_complete:
+        warnings.append(
+            "this replica is NOT COMPLETE: the node had lost data, and may not have caught up again. "
+            "Recover another node if there is one."
+        )
+    if shard.damage is not None:
+        warnings.append(f"this store is DAMAGED: {shard.damage}. Recover another node if there is one.")
+    if each.is_removed:
+        warnings.append("the cluster had REMOVED this node: its data is outdated. Recover another if possible.")
+    return warnings
+
+
+def _print_warnings(heading: str, warnings: list[str]) -> None:
+    print_stderr("\n".join(["", heading, *(f"  - {each}" for each in warnings)]))
+
+
+def _print_next_steps(name: str, plan: ShardRecovery) -> None:
+    numbers = sorted(shard.number for shard, _ in plan.changes)
+    print_stderr(f"{name} has recovered {'shards' if len(numbers) > 1 else 'shard'} {', '.join(map(str, numbers))}.")
+    for shard, nodes in plan.elsewhere.items():
+        print_stderr(
+            f"Shard {shard} has lost its majority too. On the one of {', '.join(nodes)} with its newest log, run: "
+            f"trimaran recover --force --shard {shard}"
+        )
+    if numbers[0] == 0:
+        print_stderr("Start the remaining nodes, add empty ones under new names, and run: trimaran shards balance")
+    else:
+        print_stderr(
+            "Start the node. Drain and remove each node that is gone for good (trimaran cluster drain, trimaran "
+            "cluster remove), and run: trimaran shards balance"
+        )
 
 
 def _confirm(cluster: str, given: str | None) -> None:
