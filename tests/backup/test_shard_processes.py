@@ -28,7 +28,6 @@ async def relay(cluster: Cluster, source: str, target: str) -> None:
         for message in found["messages"] if status == 200 else ():
             if (await cluster.call("n1", "POST", f"/v1/queues/{target}/messages", {"body": message["body"]}))[0] < 300:
                 await cluster.call("n1", "POST", f"/v1/queues/{source}/ack", {"receipts": [message["receipt"]]})
-        await asyncio.sleep(0.02)
 
 
 async def all_jobs(cluster: Cluster, node: str) -> Counter[str]:

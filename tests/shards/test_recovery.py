@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
 from trimaran.cli.main import run
+from trimaran.cluster.replica.layout import read_layout
 from trimaran.cluster.shards.recovered import map_after_recovery
+from trimaran.cluster.shards.tasks import nodes_of
 from trimaran.storage.records.shards import Change, DataShard, ShardMap, Task
 
 REPLICAS = {"n1.1.1": 1, "n2.1.1": 2, "n3.1.1": 3}
@@ -56,7 +58,8 @@ def recover(cluster: ShardedCluster, node: str, capsys, *flags: str) -> None:
 
 async def has_placement(cluster: ShardedCluster, expected: dict[int, list[str]]) -> None:
     async def is_reached() -> bool:
-        return (await cluster.call(cluster.via, "GET", "/readyz"))[0] == 200 and await cluster.placement() == expected
+        shard_map = read_layout(cluster.nodes[cluster.via].directory).shard_map
+        return {shard: nodes_of(shard_map, shard) for shard in shard_map.shards} == expected
 
     await eventually(is_reached, f"the shards are at {expected}")
     await cluster.settled()
