@@ -462,7 +462,7 @@ def test_admitted_replica_does_not_vote_twice_in_a_term() -> None:
         (lambda m: m.moved("x", "X"), "not_a_member"),
         (lambda m: m.without("x"), "not_a_member"),
         (lambda m: Membership("", {"a": ""}, {"d": "D"}).without("a"), "last_voter"),
-        (lambda m: Membership("", {str(n): str(n) for n in range(8)}).with_learner("x", "X"), "too_many_members"),
+        (lambda m: Membership("", {str(n): str(n) for n in range(32)}).with_learner("x", "X"), "too_many_members"),
     ],
 )
 def test_invalid_changes_are_refused(attempt: object, code: str) -> None:

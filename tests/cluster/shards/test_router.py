@@ -169,10 +169,9 @@ async def test_new_map_ends_the_wait_for_it(router: Scripted) -> None:
 def problems(shard_map: ShardMap = ENABLED, leader: str | None = "n1", down: str = "", **n3: object) -> list[tuple]:
     """Return the findings if the replica on n3 has these fields, and all else is healthy apart from the node `down`."""
     nodes = [NodeStatus(name, "", name != down) for name in (*NODES, "n4")]
-    replicas = {name: NodeStatus(name, "", True) for name in shard_map.replicas}
-    replicas["n3.1.1"] = replace(replicas["n3.1.1"], **n3)
-    status = Status("n1", nodes, [ShardStatus(0, "n1", 1, 1, 1), ShardStatus(1, leader, 1, 1, 1)])
-    return [(each.code, each.severity, each.node) for each in find_shard_problems(status, shard_map, {1: replicas})]
+    replicas = [replace(NodeStatus(node.name, "", True), **n3 if node.name == "n3" else {}) for node in nodes]
+    status = Status("n1", nodes, [ShardStatus(0, "n1", 1, 1, 1), ShardStatus(1, leader, 1, 1, 1, replicas=replicas)])
+    return [(each.code, each.severity, each.node) for each in find_shard_problems(status, shard_map)]
 
 
 def test_problems_name_the_shard_and_the_node() -> None:
@@ -182,8 +181,8 @@ def test_problems_name_the_shard_and_the_node() -> None:
     assert problems(scrub=ScrubReport(disagreement="n1, n2")) == [("states-differ", "critical", "")]
 
 
-def test_replica_of_a_node_that_is_down_or_that_it_is_leaving_is_no_further_problem() -> None:
-    assert problems(down="n3", reachable=False) == []
+def test_replica_is_not_reported_by_itself_if_its_node_is_down_or_it_is_leaving() -> None:
+    assert problems(down="n3", reachable=False) == [("shard-bare-majority", "warning", "")]
     copying = tasks.begun(replace(ENABLED, planned=(Task("move", 1, nodes=("n4",), leaving="n3"),)), {"n4.1.2": 1})
     assert problems(copying, reachable=False) == [("shard-1-replica", "warning", "n3")]
     assert problems(tasks.decided(copying), reachable=False) == []
