@@ -149,6 +149,18 @@ async def test_queue_is_exported_once_in_every_phase_of_a_split(sharded: Sharded
     assert (await scrape(node)).by("trimaran_queue_bytes", "queue").keys() == {"audit"}
 
 
+async def test_scrape_waits_for_the_first_leader_of_a_new_shard(sharded: Sharded) -> None:
+    node, router = sharded
+    router.adopt(replace(MAP, version=10, change=Change(1, Task("split", 0, 1), MAP.shards[1].replicas, "decided")))
+    router.report_all(1, leader=None, serving=False)
+
+    async def elect(version: int, timeout_s: float) -> None:
+        router.report_all(1)
+
+    router.wait_for_map = elect
+    assert (await scrape(node)).by("trimaran_queue_bytes", "queue").keys() == {"billing"}
+
+
 async def test_list_waits_until_a_new_shard_has_taken_on_its_names(sharded: Sharded) -> None:
     node, router = sharded
     child = router.states[3] = FakeClient()

@@ -109,9 +109,24 @@ async def _read_replicas(
         others = (_read_data_replica(name, client, timeout_ms) for name, client in router.own_replicas().items())
         replicas = [first, *sorted(await asyncio.gather(*others), key=lambda each: each.shard)]
         are_current = await asyncio.gather(*(_read_queues(router, each, wanted, timeout_ms) for each in replicas))
-        if (all(are_current) and router.shard_map.steps == shard_map.steps) or time.monotonic() >= deadline_s:
+        is_complete = (
+            all(are_current) and router.shard_map.steps == shard_map.steps and not _is_founding(router, replicas)
+        )
+        if is_complete or time.monotonic() >= deadline_s:
             return replicas
         await router.wait_for_map(shard_map.version, RETRY_S[0])
+
+
+def _is_founding(router: ShardRouter, replicas: list[ReplicaScrape]) -> bool:
+    """Whether one of the replicas may be about to lead a new shard, whose queues no other node exports any more."""
+    change = router.shard_map.change
+    if change is None or change.task.kind != "split":
+        return False
+    if change.phase == "decided":
+        new = (each for each in replicas if each.shard == change.task.target)
+        return any(each.status is None or each.status.leader is None for each in new)
+    reports = router.client_of(change.task.shard).reports()
+    return any(reports[name].sealed is not None for name in router.own_replicas().keys() & reports.keys())
 
 
 async def _read_data_replica(name: str, client: ClusterClient, timeout_ms: int) -> ReplicaScrape:
