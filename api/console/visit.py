@@ -288,7 +288,8 @@ def _handler(
                 if error.outcome == "unknown"
                 else "Nothing was changed. Try again."
             )
-            is_partial = any(shard.leader for shard in request.app[CLIENT].status().shards[1:])
+            first, *data_shards = request.app[CLIENT].status().shards
+            is_partial = first.leader is not None and any(shard.leader for shard in data_shards)
             title = "Part of the cluster is unavailable" if is_partial else "The cluster is unavailable"
             context = {"title": title, "detail": f"{error.detail}.", "remedy": remedy}
             return await visit.render("error.html", 503, problem=context)

@@ -313,7 +313,7 @@ def test_cluster_names_the_data_shard_that_has_no_leader(node):
     node.answers[CLUSTER] = [status := members(3, 2)]
     status["shards"][2] |= {"leader": None, "trouble": "no leader is known"}
     code, out, err = node.run("cluster")
-    assert (code, err, "trimaran shards" in out) == (1, "trimaran: shard 2: no leader is known\n", True)
+    assert (code, err, "trimaran shards" in out) == (1, "trimaran: n1, about shard 2: no leader is known\n", True)
 
 
 def test_local_creates_only_the_missing_shards(node):

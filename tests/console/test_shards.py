@@ -105,7 +105,7 @@ async def test_queue_page_names_its_shard() -> None:
         (("n1", "n2", "n4"), 2, ""),
         (("n1", "n2", None), 1, "Shard 2 has no leader: its queues cannot send"),
         (("n1", None, None), 0, "Shards 1, 2 have no leader: their queues cannot send"),
-        ((None, "n2", "n4"), 2, "Shard 0 has no leader: access keys, quotas, nodes and shards cannot be changed. This"),
+        ((None, "n2", "n4"), 2, "Shard 0, which holds the access keys, has no leader: requests for all shards"),
     ],
 )
 async def test_banner_names_the_unavailable_shards(monkeypatch, leaders, available, banner) -> None:
@@ -116,7 +116,8 @@ async def test_banner_names_the_unavailable_shards(monkeypatch, leaders, availab
         assert (banner in text, "no leader" in text, "The cluster has no leader" in text) == (True, bool(banner), False)
         visitor.node.client.fails_with = ClusterError("not_done", "no majority")
         page = await visitor.send("/queues/jobs", {"do": "pause"})
-        assert (page.status, "Part of the cluster is unavailable" in page.text) == (503, available > 0)
+        is_partial = available > 0 and leaders[0] is not None
+        assert (page.status, "Part of the cluster is unavailable" in page.text) == (503, is_partial)
 
 
 async def test_cluster_page_shows_data_shards_and_a_healthy_ninth_node(monkeypatch: pytest.MonkeyPatch) -> None:

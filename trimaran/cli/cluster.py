@@ -87,7 +87,7 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_stderr(f"trimaran: {warning}")
     for shard in shards:
         if shard["leader"] is None and shard["trouble"]:
-            about = f"shard {shard['shard']}" if shard["shard"] else response["node"]
+            about = f"{response['node']}, about shard {shard['shard']}" if shard["shard"] else response["node"]
             print_stderr(f"trimaran: {about}: {shard['trouble']}")
     for node in nodes:
         if not node["reachable"] and node["trouble"]:
