@@ -15,6 +15,7 @@ from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.shards.recovered import drop_lost_replicas
+from trimaran.cluster.shards.registration_copies import RegistrationCopier
 from trimaran.storage.operations.levels import RaiseLevel
 
 UPKEEP_S = 1.0
@@ -44,6 +45,7 @@ class Upkeep:
     def __init__(self, router: ShardRouter) -> None:
         self._router = router
         self._quotas = QuotaCopier(router.ask_optional)
+        self._registrations = RegistrationCopier(router)
         self._handover_s = time.monotonic()
 
     async def run(self) -> None:
@@ -60,6 +62,7 @@ class Upkeep:
             if change is None or change.phase == "copying":  # until the cleanup ends, both shards count the same names
                 await self._quotas.copy(list(router.data_shards), router.access_index())
             await all_of(map(self._align, list(router.data_shards)))
+            await all_of(map(self._registrations.repair, list(router.data_shards)))
             if change is None and time.monotonic() - self._handover_s >= HANDOVER_S:
                 self._spread_leaders()
 

@@ -89,8 +89,11 @@ async def test_outage_of_one_shard_affects_only_its_names(tmp_path: Path) -> Non
         cluster.nodes["n5"].start()
         await check_backlog(cluster, "n1")
 
-        await cluster.ok("n1", "POST", "/v1/queues/shop/messages", {"body": "x", "producer": "n4"})
-        assert (await cluster.ok("n1", "GET", "/v1/producers/n4")).get("seen"), "registered during the outage"
+        async def is_seen() -> bool:
+            await cluster.ok("n1", "POST", "/v1/queues/shop/messages", {"body": "x", "producer": "n4"})
+            return bool((await cluster.ok("n1", "GET", "/v1/producers/n4")).get("seen"))
+
+        await eventually(is_seen, "shard 2 knows the producer that was registered during its outage")
 
 
 async def test_full_restart_keeps_shards_messages_and_leases(cluster: ShardedCluster) -> None:
