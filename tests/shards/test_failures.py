@@ -66,6 +66,17 @@ def shard_ports(cluster: ShardedCluster, name: str) -> list[int]:
     return [int(port) for port in cluster.nodes[name].environment["TRIMARAN_SHARD_PORTS"].split(",")]
 
 
+@asynccontextmanager
+async def delayed_split(cluster: ShardedCluster, *patterns: str) -> AsyncIterator[None]:
+    """Begin the second split, and keep it from completing by occupying the port of its replica on n3."""
+    port = shard_ports(cluster, "n3")[1]
+    with socket.create_server(("127.0.0.1", port)):
+        await cluster.begin(await cluster.plan("split", patterns=patterns))
+        await cluster.has_replicas("n3", 2)
+        await wait_for_log(cluster, "n3", f"127.0.0.1:{port}: ")
+        yield
+
+
 async def test_outage_of_one_shard_affects_only_its_names(tmp_path: Path) -> None:
     async with filled(tmp_path, 6) as cluster:
         await cluster.change("split", patterns=["shop*"], nodes=["n4", "n5", "n6"])
@@ -152,15 +163,36 @@ async def test_node_that_missed_its_drain_deletes_its_replicas_when_it_returns(c
 
 async def test_split_waits_for_a_shard_port_that_is_in_use(tmp_path: Path) -> None:
     async with filled(tmp_path) as cluster:
-        port = shard_ports(cluster, "n3")[1]
-        with socket.create_server(("127.0.0.1", port)):
-            await cluster.begin(await cluster.plan("split", patterns=["shop*"]))
-            await wait_for_log(cluster, "n3", f"127.0.0.1:{port}: ")
+        async with delayed_split(cluster, "shop*"):
             assert (await cluster.ok("n3", "GET", CHANGE))["current"]["phase"] == "copying"
             await check_backlog(cluster, "n3")
         assert await cluster.settled() is None
         assert list(await cluster.placement()) == [1, 2]
         await check_backlog(cluster, "n3")
+
+
+async def test_clients_may_delete_and_link_names_that_are_being_copied(tmp_path: Path) -> None:
+    async with filled(tmp_path) as cluster:
+        for queue in ("shop-deleted", "shop-renewed", "audit"):
+            await cluster.ok("n1", "PUT", f"/v1/queues/{queue}", {})
+            await cluster.ok("n1", "POST", f"/v1/queues/{queue}/messages", {"body": "old"})
+        async with delayed_split(cluster, "shop*", "audit"):
+            sends = [{"queue": queue, "messages": [{"body": "x"}]} for queue in ("audit", "mail")]
+            await cluster.ok("n2", "POST", "/v1/transactions", {"sends": sends})
+            assert "audit is used together with mail" in str(await cluster.settled())
+        await cluster.has_replicas("n3", 1)
+        async with delayed_split(cluster, "shop*"):
+            for queue in ("shop-deleted", "shop-renewed"):
+                await cluster.ok("n2", "DELETE", f"/v1/queues/{queue}")
+            await cluster.ok("n2", "PUT", "/v1/queues/shop-renewed", {})
+        assert await cluster.settled() is None
+        assert (await cluster.call("n3", "GET", "/v1/queues/shop-deleted"))[0] == 404
+        assert (await cluster.counts("n3", "shop-renewed"))["ready"] == 0
+
+        # The parent's copy of a queue must not return with its name.
+        await cluster.ok("n1", "DELETE", "/v1/queues/shop")
+        await cluster.change("assign", patterns=["shop"], target=1)
+        assert (await cluster.call("n3", "GET", "/v1/queues/shop"))[0] == 404
 
 
 @pytest.mark.parametrize(
