@@ -128,3 +128,26 @@ async def test_shard_0_is_recovered_and_an_intact_shard_on_other_nodes_is_kept(t
 
         await eventually(is_refused, "n3 learns that it was removed")
         assert (await cluster.call("n3", "POST", "/v1/queues/a/messages", {"body": "stale"}))[0] in (0, 503)
+
+
+@pytest.mark.processes
+@pytest.mark.extended
+async def test_survivor_that_missed_a_split_prevails_over_a_returning_majority(tmp_path, capsys):
+    async with ShardedCluster(tmp_path, extra=("--store-bytes-max", str(256 * 2**20))) as cluster:
+        for queue in "ab":
+            await cluster.ok("n1", "PUT", f"/v1/queues/{queue}", {})
+        await cluster.change("enable")
+        cluster.nodes["n3"].kill()
+        await has_messages(cluster, "n1", "a", 0)
+        await cluster.change("split", patterns=["b"], nodes=["n1", "n2"])
+        for queue in "ab":
+            await cluster.ok("n1", "POST", f"/v1/queues/{queue}/messages", {"body": "n3 lacks this"})
+        for name in ("n1", "n2"):
+            cluster.nodes[name].kill()
+        recover(cluster, "n3", capsys, "--shard", "1")
+        for name in ("n1", "n2"):
+            cluster.nodes[name].start()
+        await has_placement(cluster, {1: ["n3"], 2: ["n1", "n2"]})
+        await has_messages(cluster, "n1", "a", 0)
+        await has_messages(cluster, "n3", "b", 1)
+        assert [each["queue"] for each in (await cluster.ok("n2", "GET", "/v1/queues"))["queues"]] == ["a", "b"]
