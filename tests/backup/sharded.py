@@ -90,7 +90,8 @@ class Shards:
         task = self.shard_map.change.task
         parent, child = self.shards[task.shard], Shard(self, self.directory / str(task.target), self._names)
         parent.checkpoint()
-        shutil.copytree(parent.directory, child.directory)
+        spare_files = shutil.ignore_patterns("*.spare*")  # a background thread creates and renames them
+        shutil.copytree(parent.directory, child.directory, ignore=spare_files)
         child.now_s, child._seq = parent.now_s, parent._seq
         self.shards[task.target] = child
         child.serve()
