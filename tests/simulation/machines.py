@@ -200,7 +200,7 @@ class Machine:
         return self.replica is not None and self.replica.engine.is_leader
 
 
-class _Time:
+class SimulatedTime:
     """Replaces the module `time` with the clocks of the calling process's machine."""
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -260,7 +260,7 @@ class World:
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Patch the product's code to run in this world, for the duration of the context."""
-        clock = _Time(self.scheduler)
+        clock = SimulatedTime(self.scheduler)
         chance = types.SimpleNamespace(Random=self._chance, randbits=lambda count: self._chance().getrandbits(count))
         with ExitStack() as stack:
             stack.enter_context(warnings.catch_warnings())

@@ -1,0 +1,96 @@
+"""Broken variants of the product, which show that the simulation can fail. Each comes with a plan that exposes it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from tests.simulation.shards.environment import Patches
+from tests.simulation.shards.oracle import NOTHING_LOST, ONCE, ONE_SHARD
+from tests.simulation.shards.plan import Fault, Plan, directed
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.raft.enrollment import stored_data_id
+from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.replica import founding
+from trimaran.cluster.shard import ShardProcess
+from trimaran.cluster.shards.change import ChangeRunner
+from trimaran.storage import placement
+from trimaran.storage.records.shards import Change, ShardMap, decode_placement
+
+_await_fence, _found, _route = ChangeRunner._await_fence, founding._found, ShardRouter._route
+_create_replica = ShardProcess._create_replica
+
+
+class Variant(NamedTuple):
+    """The patches of a variant, a plan that exposes it, and the invariant that it violates."""
+
+    patches: Patches
+    plan: Plan
+    check: str
+
+
+def _ignore_fence(record: bytes) -> placement.Ownership:
+    ownership = placement.Ownership(decode_placement(record))
+    ownership._routes = placement.Routes(ownership.placement.steps)
+    return ownership
+
+
+async def _await_most_copies(runner: ChangeRunner, shard_map: ShardMap, change: Change, index: int) -> Any:
+    majority = dict(list(change.added.items())[:-1])
+    found = await _await_fence(runner, shard_map, replace(change, added=majority), index)
+    return replace(found, addresses=runner._addresses(change))
+
+
+async def _reroute_unanswered(router: ShardRouter, operation: Any, block: bytes, timeout_ms: int) -> Any:
+    routes, sent = router.routes, asyncio.ensure_future(_route(router, operation, block, timeout_ms))
+    while not (await asyncio.wait([sent], timeout=0.05))[0]:
+        if router.routes is not routes:
+            sent.cancel()
+            return await _route(router, operation, block, timeout_ms)
+    return sent.result()
+
+
+def _found_any_store(store: Any, name: str, cluster: str, shard_map: ShardMap) -> bool:
+    shard = shard_map.shards[shard_of(name)]
+    assert shard.founding is not None
+    shard = replace(shard, founding=replace(shard.founding, stores={name: stored_data_id(store)}))
+    return _found(store, name, cluster, replace(shard_map, shards={shard_of(name): shard}))
+
+
+def _create_with_new_clock(process: ShardProcess, *args: Any) -> Any:
+    process._inherited_clock = None
+    return _create_replica(process, *args)
+
+
+# The copy on n3 is wiped after the decision, and copies the parent again before its node learns of that decision.
+_REPLACED_STORE = (
+    Fault("pause", "request Fence", "n3", 2.5),
+    Fault("pause", "commit map decided", "controller", 2.5),
+    Fault("wipe", "commit map decided", "learner"),
+)
+
+BROKEN = {
+    "no-fence": Variant(
+        {placement: {"_prepare": _ignore_fence}},
+        directed("enable", Fault("pause", "commit Fence", "controller", 0.3)),
+        ONE_SHARD,
+    ),
+    "decides-early": Variant(
+        {ChangeRunner: {"_await_fence": _await_most_copies}},
+        directed("enable", Fault("lag", "request Fence", "learner")),
+        NOTHING_LOST,
+    ),
+    "reroutes-unanswered": Variant(
+        {ShardRouter: {"_route": _reroute_unanswered}},
+        directed("enable", Fault("delay_responses", "start 3", "parent leader", 2.0)),
+        ONCE,
+    ),
+    "founds-replaced-store": Variant(
+        {founding: {"_found": _found_any_store}}, directed("enable", *_REPLACED_STORE), NOTHING_LOST
+    ),
+    "forgets-cluster-clock": Variant(
+        {ShardProcess: {"_create_replica": _create_with_new_clock}}, directed("split"), "a lease is exclusive"
+    ),
+}

@@ -1,0 +1,216 @@
+"""Replaces the clocks, random numbers, sockets and files underneath the product, and reports to the oracle."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import secrets
+import socket
+import sys
+import time
+import warnings
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, NoReturn
+from unittest.mock import patch
+
+import structlog
+
+from tests.simulation.disk import Disk, DiskStore, Watch
+from tests.simulation.machines import SIDE_FILE_FUNCTIONS, TUNINGS, Failed, SimulatedTime
+from tests.simulation.network import Socket
+from tests.simulation.shards.oracle import AGREE
+from tests.simulation.shards.world import World
+from trimaran.cluster import metrics, shard
+from trimaran.cluster.client import client
+from trimaran.cluster.client.control import ControlClient
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network.wire import Connection
+from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
+from trimaran.cluster.raft.enrollment import stored_data_id
+from trimaran.cluster.raft.trust import mark_initialized
+from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.replica import assignment, founding, lifecycle, replica
+from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.runtime import garbage_collection, process
+from trimaran.cluster.runtime.time_slices import TimeSlice
+from trimaran.storage import machine
+from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
+
+Patches = Mapping[Any, Mapping[str, Any]]
+"""The attributes to replace, by module or class."""
+
+
+@contextmanager
+def installed(world: World, broken: Patches) -> Iterator[None]:
+    """Patch the product's code to run in `world`, and apply the patches of a broken variant."""
+    with ExitStack() as stack:
+        stack.enter_context(warnings.catch_warnings())
+        warnings.simplefilter("ignore", RuntimeWarning)  # a killed process leaves coroutines that never started
+        for patches in (_libraries(world), _files(world), _runtime(world), _observers(world), broken):
+            for target, values in patches.items():
+                stack.enter_context(patch.multiple(target, **values))
+        stack.callback(structlog.configure, **structlog.get_config())
+        structlog.configure(
+            processors=[partial(_log, world)],
+            wrapper_class=structlog.make_filtering_bound_logger(20 if world.log is not None else 50),
+            logger_factory=structlog.ReturnLoggerFactory(),
+            cache_logger_on_first_use=False,
+        )
+        stack.callback(world.end)
+        yield
+
+
+def _log(world: World, _logger: Any, _method: str, event: dict[str, Any]) -> NoReturn:
+    current = world.scheduler.current
+    if current is not None and not current.is_dead:
+        world.say(current.name, event.pop("event") + "".join(f" {key}={value}" for key, value in event.items()))
+    raise structlog.DropEvent
+
+
+def _libraries(world: World) -> Patches:
+    chance = SimpleNamespace(
+        Random=lambda: random.Random(world.present.rng.random()),
+        randbits=lambda count: world.present.rng.getrandbits(count),
+    )
+    sockets = SimpleNamespace(**{**vars(socket), "socket": lambda family, kind: Socket(world.network)})
+    simulated = {time: SimulatedTime(world.scheduler), socket: sockets, random: chance, secrets: chance}
+    patches = {
+        module: {real.__name__: each for real, each in simulated.items() if getattr(module, real.__name__, 0) is real}
+        for name, module in list(sys.modules.items())
+        if name.startswith("trimaran.cluster.")
+    }
+    return {module: values for module, values in patches.items() if values}
+
+
+def _files(world: World) -> Patches:
+    def disk() -> Disk:
+        return world.present.machine.disks[world.present.name]
+
+    def open_store(directory: Any, **_: Any) -> DiskStore:
+        store = disk().open(world.present, _StoreWatch(world))
+        store.name = world.present.name
+        return store
+
+    def write_layout(data: Any, layout: Layout) -> None:
+        world.present.machine.layout = layout
+
+    def call_disk(name: str, directory: Any, *args: Any) -> Any:
+        return getattr(disk(), name)(*args)
+
+    return {
+        shard: {"DiskStore": open_store, "free_bytes": lambda directory: 1 << 40},
+        lifecycle: {name: partial(call_disk, name) for name in SIDE_FILE_FUNCTIONS},
+        assignment: {
+            "read_layout": lambda data: world.present.machine.layout,
+            "write_layout": write_layout,
+            "remove_side_files": lambda directory: None,
+            "shutil": SimpleNamespace(rmtree=lambda directory: disk().wipe()),
+        },
+    }
+
+
+def _runtime(world: World) -> Patches:
+    serials = itertools.count()
+
+    def fail(event: str, error: BaseException, **_: Any) -> NoReturn:
+        raise Failed(event, error)
+
+    def serial_of(connection: Connection) -> int:
+        """Hash a connection without its address, so that sets of them have the same order in every run."""
+        return int(vars(connection).setdefault("serial", next(serials)))
+
+    return {
+        shard: {"fail": fail, "Tuning": partial(replace, TUNINGS[world.plan.tuning])},
+        process: {"fail": fail},
+        client: {"time_slice": TimeSlice()},
+        garbage_collection: {"unfreeze": lambda: None},
+        metrics: {"LAG_PROBE_S": 3600.0},
+        metrics.ProcessMeter: {"read": lambda meter: metrics.ProcessMetrics(0, 0.0, meter._lag)},
+        Connection: {"__hash__": serial_of},
+        DiskStore: dict.fromkeys(("used_bytes", "file_bytes", "compacted_bytes", "live_bytes"), 0) | {"create": True},
+    }
+
+
+def _observers(world: World) -> Patches:
+    submit_to, change_members = ShardRouter.submit_to, ControlClient.change_members
+
+    def observed_submit_to(router: ShardRouter, number: int, operation: Any, *args: Any, **kwargs: Any) -> Any:
+        world.steps.reach_operation("request", number, operation)
+        return submit_to(router, number, operation, *args, **kwargs)
+
+    def observed_change_members(control: ControlClient, verb: Any, name: str, *args: Any, **kwargs: Any) -> Any:
+        world.steps.reach_nth(f"request {verb}", name)
+        return change_members(control, verb, name, *args, **kwargs)
+
+    def observed_mark_initialized(store: DiskStore) -> None:
+        mark_initialized(store)
+        world.oracle.founded(store.name, stored_data_id(store))
+        world.steps.reach_nth("found", store.name)
+
+    def apply(state: DiskStore, index: int, entry: bytes) -> machine.Result:
+        result = machine.apply(state, index, entry)
+        world.oracle.applied(state, index, result)
+        return result
+
+    return {
+        ShardRouter: {"submit_to": observed_submit_to},
+        ControlClient: {"change_members": observed_change_members},
+        founding: {"mark_initialized": observed_mark_initialized},
+        replica: {"machine": SimpleNamespace(**{**vars(machine), "apply": apply})},
+        shard: {"Replica": type("Replica", (_ObservedReplica,), {"world": world})},
+    }
+
+
+class _StoreWatch(Watch):
+    """Reports the steps that happen in the store of the calling process."""
+
+    def __init__(self, world: World) -> None:
+        self._world, self._process = world, world.present
+
+    def appended(self, index: int, term: int, payload: bytes, term_before: int) -> None:
+        world, name = self._world, self._process.name
+        if self._process.replica is not None and self._process.replica.engine.is_leader:
+            if payload[0] == MEMBERSHIP_KIND:
+                world.steps.reach_nth("append members", payload)
+            for item in decode_entry(payload)[1] if payload[0] == ENTRY_KIND else ():
+                world.steps.reach_operation("append", shard_of(name), item.operation)
+
+    def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], checkpoint_index: int) -> None:
+        self._world.oracle.totals["snapshots installed"] += 1
+        if shard_of(store.name):
+            self._world.steps.reach_nth("snapshot", store.name)
+
+
+class _ObservedReplica(replica.Replica):
+    """A replica whose commits and clock the oracle observes."""
+
+    world: World
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        kwargs["on_conflict"] = lambda node, cause: self.world.oracle.violate(AGREE, f"{node}: {cause}")
+        super().__init__(*args, **kwargs)
+
+    def _commit(self) -> None:
+        super()._commit()
+        world, engine, name = self.world, self.engine, self.name
+        world.oracle.synced(name, engine.data_id, engine.last_index)
+        world.present.has_cluster_time |= self.clock.anchored
+        if engine.is_sealed:
+            world.steps.reach_nth("sealed", name)
+        if engine.is_leader:
+            world.oracle.leads(shard_of(name), engine.current_term, name)
+            task = world.steps.task
+            if task is not None and task.kind == "split" and task.target == shard_of(name):
+                world.steps.reach("elected")
+
+    def _poll_clock_and_disk(self, now_s: float) -> None:
+        world, was_anchored = self.world, self.clock.anchored
+        super()._poll_clock_and_disk(now_s)
+        if self.clock.anchored and not was_anchored:
+            voters = [world.processes.get(name) for name in self.engine.membership.voters]
+            if 2 * sum(each is not None and each.has_cluster_time for each in voters) <= len(voters):
+                world.clock_reset_s = world.now_s
