@@ -108,8 +108,11 @@ bench-tasks: $(VENV)/ready
 	$(BIN)/python -m benchmarks.tasks $(TASKS)
 
 SEEDS ?= 0..999
+SHARD_SEEDS ?= 0..299
 simulate: $(VENV)/ready
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS)
+	$(BIN)/python -m tests.simulation.shards --steps
+	$(BIN)/python -m tests.simulation.shards --seeds $(SHARD_SEEDS)
 
 CHAOS ?= --runs 14 --seconds 180
 GROW ?= --runs 3 --seconds 180

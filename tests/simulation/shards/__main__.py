@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import argparse
 import multiprocessing
+import operator
 import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import msgspec
 
 from tests.simulation.shards.broken import BROKEN
-from tests.simulation.shards.plan import SETUPS, Plan, at_step, directed, make, victims_of
+from tests.simulation.shards.enumeration import run_steps
+from tests.simulation.shards.plan import SETUPS, Plan, make, victims_of
 from tests.simulation.shards.run import RunResult, run_plan
 
 
@@ -29,44 +31,37 @@ def main() -> int:
         sys.stdout.writelines(f"{line}\n" for line in result.transcript)
         sys.stdout.write(f"{result.check}: {result.detail}\n" if result.check else "all invariants hold\n")
         return 1 if result.check else 0
-    plans = (
-        list(_enumerate(arguments.steps or list(SETUPS), arguments.steps_seed)) if arguments.steps is not None else []
-    )
     if arguments.seeds:
         first, _, last = arguments.seeds.partition("..")
-        plans += map(make, range(int(first), int(last or first) + 1))
-    return _campaign(plans, arguments.broken, arguments.processes)
+        jobs = [partial(_run_seed, seed, arguments.broken) for seed in range(int(first), int(last or first) + 1)]
+    else:
+        kinds, seed = arguments.steps or SETUPS, arguments.steps_seed
+        jobs = [partial(run_steps, kind, victim, seed) for kind in kinds for victim in victims_of(kind)]
+    return _campaign(jobs, arguments.processes)
 
 
-def _enumerate(kinds: list[str], seed: int) -> Iterator[Plan]:
-    """Return a plan for each step that a change has without faults, and each victim."""
-    for kind in kinds:
-        plan = directed(kind, seed=seed, is_seamless=True)
-        steps = run_plan(plan).steps
-        sys.stdout.write(f"{kind}: {len(steps)} steps, {len(victims_of(kind))} victims\n")
-        yield plan
-        yield from (at_step(kind, step, victim, seed) for step in steps for victim in victims_of(kind))
-
-
-def _campaign(plans: list[Plan], broken: str, processes: int) -> int:
-    began_s, failed, simulated_s, totals = time.monotonic(), 0, 0.0, Counter[str]()
+def _campaign(jobs: Sequence[Callable[[], list[tuple[Plan, RunResult]]]], processes: int) -> int:
+    began_s, runs, failed, totals = time.monotonic(), 0, 0, Counter[str]()
     with multiprocessing.Pool(processes, maxtasksperchild=20) as pool:
-        for done, (plan, result) in enumerate(zip(plans, pool.imap(partial(_run, broken), plans), strict=True), 1):
-            simulated_s += result.simulated_s
-            totals.update(result.totals)
-            if result.check is not None:
-                failed += 1
-                sys.stdout.write(f"\nfails after {result.simulated_s:.1f} s: {result.check}: {result.detail}\n")
-                sys.stdout.write(f"--plan '{msgspec.json.encode(plan).decode()}'\n")
-            if done % 25 == 0:
-                sys.stdout.write(f"{done} of {len(plans)} runs, {failed} failed\n")
+        for done, results in enumerate(pool.imap(operator.call, jobs), 1):
+            for plan, result in results:
+                runs += 1
+                totals.update(result.totals)
+                if result.check is not None:
+                    failed += 1
+                    sys.stdout.write(f"\nfails after {result.simulated_s:.1f} s: {result.check}: {result.detail}\n")
+                    sys.stdout.write(f"--plan '{msgspec.json.encode(plan).decode()}'\n")
+            if len(results) > 1 or done % 10 == 0:
+                sys.stdout.write(f"{100 * done // len(jobs)} %: {runs} runs, {failed} failed\n")
             sys.stdout.flush()
     sys.stdout.writelines(f"{totals[name]:12,d} {name}\n" for name in sorted(totals))
-    seconds = time.monotonic() - began_s
-    sys.stdout.write(
-        f"{failed} of {len(plans)} runs failed: {simulated_s / 60:.0f} simulated minutes in {seconds:.0f} s\n"
-    )
+    sys.stdout.write(f"{failed} of {runs} runs failed, in {time.monotonic() - began_s:.0f} s\n")
     return 1 if failed else 0
+
+
+def _run_seed(seed: int, broken: str) -> list[tuple[Plan, RunResult]]:
+    plan = make(seed)
+    return [(plan, _run(broken, plan))]
 
 
 def _run(broken: str, plan: Plan, *, transcript: bool = False) -> RunResult:
@@ -84,7 +79,7 @@ def _parser() -> argparse.ArgumentParser:
     modes.add_argument("--seeds", help="one seed, or an inclusive range such as 0..99")
     modes.add_argument("--plan", help="run this plan (JSON), and print its transcript")
     parser.add_argument("--steps-seed", type=int, default=0, help="the seed of the clients and the network for --steps")
-    parser.add_argument("--broken", choices=sorted(BROKEN), default="", help="break one rule")
+    parser.add_argument("--broken", choices=sorted(BROKEN), default="", help="break one rule, for --seeds or --plan")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     return parser
 

@@ -33,7 +33,7 @@ ASSIGNED = "m"
 """The family that is unused until an assignment has begun."""
 TIMEOUT_MS = 10_000
 LEASE_MS = 1500
-PAUSE_S = 0.12
+PAUSE_S = 0.25
 """The mean pause of a client between two actions."""
 BACKLOG = 12
 """Queue depth at which producers pause, because the model copies its queues for every transaction."""

@@ -11,7 +11,6 @@ import time
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, NoReturn
@@ -20,7 +19,7 @@ from unittest.mock import patch
 import structlog
 
 from tests.simulation.disk import Disk, DiskStore, Watch
-from tests.simulation.machines import SIDE_FILE_FUNCTIONS, TUNINGS, Failed, SimulatedTime
+from tests.simulation.machines import SIDE_FILE_FUNCTIONS, Failed, SimulatedTime
 from tests.simulation.network import Socket
 from tests.simulation.shards.oracle import AGREE
 from tests.simulation.shards.world import World
@@ -29,10 +28,11 @@ from trimaran.cluster.client import client
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import Connection
-from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.enrollment import stored_data_id
-from trimaran.cluster.raft.trust import mark_initialized
+from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.raft.trust import mark_initialized
+from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import assignment, founding, lifecycle, replica
 from trimaran.cluster.replica.layout import Layout
 from trimaran.cluster.runtime import garbage_collection, process
@@ -124,7 +124,10 @@ def _runtime(world: World) -> Patches:
         return int(vars(connection).setdefault("serial", next(serials)))
 
     return {
-        shard: {"fail": fail, "Tuning": partial(replace, TUNINGS[world.plan.tuning])},
+        shard: {
+            "fail": fail,
+            "Tuning": partial(Tuning, log_retention_s=world.plan.log_retention_s, snapshot_chunk_bytes=4096),
+        },
         process: {"fail": fail},
         client: {"time_slice": TimeSlice()},
         garbage_collection: {"unfreeze": lambda: None},

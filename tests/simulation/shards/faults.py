@@ -165,7 +165,7 @@ def second_controller(world: World, victims: Victims, length_s: float) -> None:
     for _ in range(3):
         at_s = world.rng.uniform(0.0, length_s)
         world.scheduler.later(at_s, pause, world, [process], world.rng.uniform(0.0, length_s - at_s))
-    world.scheduler.later(length_s + 0.5, world.kill, process)
+    world.scheduler.later(length_s, world.kill, process)
 
 
 def cancel(world: World, victims: Victims, length_s: float) -> None:

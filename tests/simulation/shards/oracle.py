@@ -54,7 +54,8 @@ class Family:
         """Index and time of the timer runs since. Those after a fence count only if the split is cancelled."""
 
     def run_timers(self) -> None:
-        for _, self.model.now_ms in self.timer_runs:
+        for _, now_ms in self.timer_runs:
+            self.model.now_ms = now_ms
             self.model.all_that_is_due()
         self.timer_runs.clear()
 

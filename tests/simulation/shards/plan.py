@@ -49,13 +49,14 @@ class PlannedChange(msgspec.Struct, frozen=True):
 class Plan(msgspec.Struct, frozen=True):
     """Everything that decides a run.
 
+    log_retention_s: a short one makes new replicas start from a snapshot.
     skews_s: how far each node's wall clock is set forward once the cluster has been founded.
     is_seamless: whether every request must succeed, except on a node that has crashed.
     """
 
     seed: int
     changes: tuple[PlannedChange, ...]
-    tuning: str = "plain"
+    log_retention_s: float = 0.2
     checkpoint_chance: float = 0.1
     skews_s: tuple[float, ...] = (0.0, 0.0, 20.0, 20.0)
     is_seamless: bool = False
@@ -98,4 +99,4 @@ def make(seed: int) -> Plan:
             faults.append(Fault(name, step, victim, length_s, delay_s))
         changes.append(PlannedChange(kind, tuple(faults)))
     skews_s = tuple(rng.choice((0.0, 0.3, -20.0, 20.0)) for _ in NODES)
-    return Plan(seed, tuple(changes), rng.choice(("plain", "brief")), rng.choice((0.03, 0.1, 0.5)), skews_s)
+    return Plan(seed, tuple(changes), rng.choice((0.2, 0.2, 10.0)), rng.choice((0.03, 0.1, 0.5)), skews_s)

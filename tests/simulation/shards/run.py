@@ -16,12 +16,10 @@ from tests.simulation.oracle import Violation
 from tests.simulation.shards.clients import ASSIGNED, FAMILIES, Clients
 from tests.simulation.shards.environment import Patches, installed
 from tests.simulation.shards.faults import strike
-from tests.simulation.shards.oracle import NOTHING_LOST
-from tests.simulation.shards.plan import NODES, Fault, Plan, PlannedChange
+from tests.simulation.shards.plan import NODES, Plan
 from tests.simulation.shards.world import World
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.requests import TIMEOUT_MS, put_map
 from trimaran.storage import keys
@@ -37,20 +35,46 @@ PATIENCE_S = 30.0
 """How long the cluster may take for each of those, after the faults have ended."""
 
 
+class RunResult(NamedTuple):
+    """The result of a run. `check` names the violated invariant, or is None."""
+
+    check: str | None
+    detail: str
+    simulated_s: float
+    totals: dict[str, int]
+    transcript: list[str]
+
+
 class Run:
     """One execution of a plan."""
 
-    def __init__(self, plan: Plan, log: Callable[[str], None] | None) -> None:
-        self.world = World(plan, log)
-        self.steps: list[str] = []
-        """The steps of the first attempt of the latest change."""
+    def __init__(
+        self, plan: Plan, *, transcript: bool = False, on_last_change: Callable[[str], None] = lambda step: None
+    ) -> None:
+        """`on_last_change(step)` is called at each step of the last change, and may add a fault to `world.plan`."""
+        self._lines: list[str] = []
+        self.world = World(plan, self._lines.append if transcript else None)
+        self._on_last_change = on_last_change
         self._oracle, self._clients = self.world.oracle, Clients(self.world)
         self._rng = random.Random(f"operator {plan.seed}")
         self._calm_s = 0.0
         """The time at which all faults so far have ended."""
 
-    def execute(self, broken: Patches) -> None:
-        """Execute the plan. Raises `Violation`, or any error in the product or the simulation."""
+    def result(self, broken: Patches) -> RunResult:
+        """Execute the plan, with the patches of a broken variant."""
+        check, detail = None, ""
+        gc.disable()  # saves time, and costs a few megabytes until the run ends
+        try:
+            self._execute(broken)
+        except Violation as violation:
+            check, detail = violation.check, violation.detail
+        except Exception as error:
+            check, detail = f"no surprise ({type(error).__name__})", "".join(traceback.format_exception(error)[-6:])
+        finally:
+            gc.enable()
+        return RunResult(check, detail, self.world.now_s, dict(self._oracle.totals), self._lines)
+
+    def _execute(self, broken: Patches) -> None:
         world = self.world
         with installed(world, broken):
             for node in world.nodes.values():
@@ -71,8 +95,8 @@ class Run:
         for node, skew_s in zip(world.nodes.values(), world.plan.skews_s, strict=True):
             node.skew_s = skew_s
         await world.outside.rest(0.3)
-        for change in world.plan.changes:
-            await self._change(change)
+        for position in range(len(world.plan.changes)):
+            await self._change(position)
         clients.is_draining = True
         await self._expect(SERVED, self._find_backlog)
 
@@ -86,14 +110,14 @@ class Run:
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
-    async def _change(self, change: PlannedChange) -> None:
+    async def _change(self, position: int) -> None:
+        change = self.world.plan.changes[position]
         task = self._choose_task(change.kind)
         if task.kind == "assign":
             self.world.scheduler.later(self._rng.choice((0.01, 0.03, 0.3)), self._use_assigned_names)
-        is_done = await self._attempt(task, change.faults)
-        self.steps = self.world.steps.seen
+        is_done = await self._attempt(task, position)
         self._oracle.totals[f"{change.kind}: {'done' if is_done else 'cancelled'}"] += 1
-        if not is_done and not await self._attempt(task, ()):
+        if not is_done and not await self._attempt(task, None):
             failure = self._oracle.shard_map.failure
             if not ("exists already" in failure or (self._oracle.links and "is used together" in failure)):
                 self._oracle.violate(SUCCEEDS, failure)
@@ -114,15 +138,19 @@ class Run:
         leaving = leader.machine.name if leader is not None and self._rng.random() < 0.5 else self._rng.choice(holders)
         return Task("move", last, nodes=tuple(node for node in NODES if node not in holders), leaving=leaving)
 
-    async def _attempt(self, task: Task, faults: tuple[Fault, ...]) -> bool:
-        """Carry out a task until the cluster has settled, and return whether it has taken effect."""
+    async def _attempt(self, task: Task, position: int | None) -> bool:
+        """Carry out a task with the faults of the change at `position`, and return whether it has taken effect."""
         world, oracle, before = self.world, self._oracle, self._oracle.shard_map
         world.say("", f"=== {task}")
 
         def on_step(step: str) -> None:
             world.say(world.present.name, f"step: {step}")
-            due = [fault for fault in faults if fault.step == step]
-            self._calm_s = max([self._calm_s, *(world.now_s + each.delay_s + each.length_s + 0.5 for each in due)])
+            if position is None:
+                return
+            if position == len(world.plan.changes) - 1:
+                self._on_last_change(step)
+            due = [fault for fault in world.plan.changes[position].faults if fault.step == step]
+            self._calm_s = max([self._calm_s, *(world.now_s + each.delay_s + each.length_s for each in due)])
             strike(world, due)
 
         async def begin(router: ShardRouter) -> None:
@@ -189,28 +217,6 @@ class Run:
         return None
 
 
-class RunResult(NamedTuple):
-    """The result of a run. `check` names the violated invariant, or is None."""
-
-    check: str | None
-    detail: str
-    simulated_s: float
-    totals: dict[str, int]
-    steps: list[str]
-    transcript: list[str]
-
-
 def run_plan(plan: Plan, broken: Patches | None = None, *, transcript: bool = False) -> RunResult:
     """Execute a plan and return its result."""
-    lines: list[str] = []
-    run, check, detail = Run(plan, lines.append if transcript else None), None, ""
-    gc.disable()
-    try:
-        run.execute(broken or {})
-    except Violation as violation:
-        check, detail = violation.check, violation.detail
-    except Exception as error:
-        check, detail = f"no surprise ({type(error).__name__})", "".join(traceback.format_exception(error)[-6:])
-    finally:
-        gc.enable()
-    return RunResult(check, detail, run.world.now_s, dict(run.world.oracle.totals), run.steps, lines)
+    return Run(plan, transcript=transcript).result(broken or {})

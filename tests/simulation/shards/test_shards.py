@@ -1,0 +1,51 @@
+"""A fast selection of the simulation of shards. `make simulate` runs all steps, and many more seeds."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from tests.simulation.shards.broken import BROKEN
+from tests.simulation.shards.enumeration import run_steps
+from tests.simulation.shards.plan import at_step, make
+from tests.simulation.shards.run import run_plan
+
+SEEDS_MAX = 12
+"""Whether a client is caught at the wrong moment depends on the seed, so a broken variant may need several."""
+
+
+@pytest.mark.parametrize(
+    ("kind", "step", "victim"),
+    [
+        ("enable", "append map decided", "directory leader"),
+        ("enable", "found 1", "learner"),
+        ("enable", "commit Fence", "operator"),
+        ("split", "commit Fence", "parent leader"),
+        ("split", "sealed 3", "controller"),
+        ("move", "append members 2", "parent leader"),
+        ("assign", "request Fence", "controller"),
+    ],
+)
+def test_a_change_survives_a_fault_at_a_critical_step(kind: str, step: str, victim: str) -> None:
+    result = run_plan(at_step(kind, step, victim))
+    assert result.check is None, result.detail
+    assert result.totals["faults: cancel" if victim == "operator" else "faults: crash"] == 1
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_changes_survive_random_faults(seed: int) -> None:
+    result = run_plan(make(seed))
+    assert result.check is None, result.detail
+
+
+def test_a_run_that_is_forked_at_its_step_equals_the_run_of_its_plan() -> None:
+    (plan, forked), (_, unharmed) = run_steps("enable", "learners", 0, only="sealed 2")
+    assert forked == run_plan(plan)
+    assert (forked.check, unharmed.check) == (None, None)
+    assert forked.totals["faults: crash"] == 1
+
+
+@pytest.mark.parametrize("name", BROKEN)
+def test_a_broken_variant_is_detected(name: str) -> None:
+    patches, plan, check = BROKEN[name]
+    assert any(run_plan(replace(plan, seed=seed), patches).check == check for seed in range(SEEDS_MAX))
