@@ -19,7 +19,7 @@ from trimaran.cluster.shards.change import ChangeRunner
 from trimaran.storage import placement
 from trimaran.storage.records.shards import Change, ShardMap, decode_placement
 
-_await_fence, _found, _route = ChangeRunner._await_fence, founding._found, ShardRouter._route
+_await_fence, _found, _submit = ChangeRunner._await_fence, founding._found, ShardRouter.submit
 _create_replica = ShardProcess._create_replica
 
 
@@ -43,12 +43,12 @@ async def _await_most_copies(runner: ChangeRunner, shard_map: ShardMap, change: 
     return replace(found, addresses=runner._addresses(change))
 
 
-async def _reroute_unanswered(router: ShardRouter, operation: Any, block: bytes, timeout_ms: int) -> Any:
-    routes, sent = router.routes, asyncio.ensure_future(_route(router, operation, block, timeout_ms))
+async def _reroute_unanswered(router: ShardRouter, operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
+    routes, sent = router.routes, asyncio.ensure_future(_submit(router, operation, block, timeout_ms=timeout_ms))
     while not (await asyncio.wait([sent], timeout=0.05))[0]:
         if router.routes is not routes:
             sent.cancel()
-            return await _route(router, operation, block, timeout_ms)
+            return await _submit(router, operation, block, timeout_ms=timeout_ms)
     return sent.result()
 
 
@@ -83,7 +83,7 @@ BROKEN = {
         NOTHING_LOST,
     ),
     "reroutes-unanswered": Variant(
-        {ShardRouter: {"_route": _reroute_unanswered}},
+        {ShardRouter: {"submit": _reroute_unanswered}},
         directed("enable", Fault("delay_responses", "start 3", "parent leader", 2.0)),
         ONCE,
     ),
