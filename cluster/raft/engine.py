@@ -108,7 +108,7 @@ class Engine:
         timeouts = self._timeouts = Timeouts(tuning, rng)
         log = self._log = Log(context, journal, self.memberships, is_last_entry)
         core = self._core = RaftCore(context, log, timeouts)
-        self._snapshot_sender = SnapshotSender(store, tuning, host.send)
+        self._snapshot_sender = SnapshotSender(store, tuning, host.send, connected=self._connected)
         self._snapshot_receiver = SnapshotReceiver(store, tuning, host.send, self._connected)
         self._elections = Elections(context, core, journal, trust, enrollment, timeouts, was_torn=store.was_torn)
         self._replication = Replication(context, journal)
@@ -127,6 +127,7 @@ class Engine:
         self._conflicting.discard(node)
         self._trust.connected(node, initialized)
         self._replication.connected(node)
+        self._snapshot_sender.on_connected()
         self._elections.on_peer_connected()
 
     def disconnected(self, node: str) -> None:

@@ -10,7 +10,7 @@ the meantime.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
@@ -67,9 +67,20 @@ class SnapshotSender:
     """Serves snapshot requests, one at a time for each follower."""
 
     def __init__(
-        self, store: Store, tuning: Tuning, send: Callable[[str, Message], None], reserve_bytes: int = 0
+        self,
+        store: Store,
+        tuning: Tuning,
+        send: Callable[[str, Message], None],
+        reserve_bytes: int = 0,
+        *,
+        connected: Container[str] | None = None,
     ) -> None:
-        """`reserve_bytes` is the disk space that a copy of the state must leave free."""
+        """`reserve_bytes` is the disk space that a copy of the state must leave free.
+
+        `connected` is a live view of the peers that can be sent chunks. A request can arrive before this replica has
+        dialled its sender. It is then held, because a dropped response would cost the sender a whole timeout.
+        """
+        self._connected = connected
         self._store, self._tuning, self._send, self._reserve_bytes = store, tuning, send, reserve_bytes
         self._transfers: dict[str, _Transfer] = {}
         self._throttled_until_s = -inf
@@ -94,6 +105,11 @@ class SnapshotSender:
         if not request.of_state:
             transfer.after = request.after
 
+    def on_connected(self) -> None:
+        """Serve any request that was held for lack of a connection."""
+        if self._transfers:
+            self.next_s = min(self.next_s, self._throttled_until_s)
+
     def on_rejected(self, node: str) -> None:
         """Discard the copy that `node` rejected. The store may be intact, so a new copy may succeed."""
         if node in self._transfers:
@@ -114,7 +130,7 @@ class SnapshotSender:
             return
         self.next_s = inf
         for node, transfer in list(self._transfers.items()):
-            if transfer.request is None:
+            if transfer.request is None or (self._connected is not None and node not in self._connected):
                 expires_s = transfer.last_active_s + self._tuning.snapshot_linger_s
                 if now_s < expires_s:
                     self.next_s = min(self.next_s, expires_s)

@@ -306,3 +306,29 @@ def test_snapshot_source_releases_idle_transfer(monkeypatch: pytest.MonkeyPatch)
     assert len(closed) == 1
     assert now_s == pytest.approx(transfer.now_s + TUNING.snapshot_linger_s, abs=0.5)
     assert senders.floors == []
+
+
+def test_source_holds_its_response_until_it_has_connected_to_the_receiver() -> None:
+    """Replicas dial each other separately, so a request can arrive before its response can be sent."""
+    sent: list[Message] = []
+    connected: set[str] = set()
+    sender = SnapshotSender(filled(LAST), TUNING, lambda node, message: sent.append(message), connected=connected)
+    sender.on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 100.0)
+    sender.step(TERM, "", 100.0)
+    assert not sent
+    connected.add("a")
+    sender.on_connected()
+    sender.step(TERM, "", 100.1)
+    assert sent
+
+
+def test_source_forgets_a_receiver_that_it_cannot_connect_to() -> None:
+    sent: list[Message] = []
+    connected: set[str] = set()
+    sender = SnapshotSender(filled(LAST), TUNING, lambda node, message: sent.append(message), connected=connected)
+    sender.on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 100.0)
+    sender.step(TERM, "", 100.0 + TUNING.snapshot_linger_s)
+    connected.add("a")
+    sender.on_connected()
+    sender.step(TERM, "", 101.0 + TUNING.snapshot_linger_s)
+    assert not sent
