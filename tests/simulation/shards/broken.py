@@ -91,6 +91,6 @@ BROKEN = {
         {founding: {"_found": _found_any_store}}, directed("enable", *_REPLACED_STORE), NOTHING_LOST
     ),
     "forgets-cluster-clock": Variant(
-        {ShardProcess: {"_create_replica": _create_with_new_clock}}, directed("split"), "a lease is exclusive"
+        {ShardProcess: {"_create_replica": _create_with_new_clock}}, directed("enable"), "a lease is exclusive"
     ),
 }

@@ -58,7 +58,7 @@ class Plan(msgspec.Struct, frozen=True):
     changes: tuple[PlannedChange, ...]
     log_retention_s: float = 0.2
     checkpoint_chance: float = 0.1
-    skews_s: tuple[float, ...] = (0.0, 0.0, 20.0, 20.0)
+    skews_s: tuple[float, ...] = (0.0, 20.0, 20.0, 0.0)
     is_seamless: bool = False
 
 
