@@ -14,7 +14,7 @@ import signal
 import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 import structlog
 
@@ -143,7 +143,8 @@ async def _watch(
 ) -> int:
     exits = {asyncio.create_task(process.wait()): name for name, process in running.items()}
     stop_requested = asyncio.create_task(stopping.wait())
-    await asyncio.wait([*exits, failure, stop_requested], return_when=asyncio.FIRST_COMPLETED)
+    events: list[asyncio.Future[Any]] = [*exits, failure, stop_requested]
+    await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
     code = 0
     for exited, name in [*exits.items(), (failure, "a data shard")]:
         if exited.done() and not stop_requested.done():
