@@ -19,6 +19,7 @@ from tests.clients.test_celery import worker
 from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, eventually
 from tests.shards.cluster import ShardedCluster
 from trimaran.cluster.runtime.process import python
+from trimaran.tasks import TaskFailed
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 
@@ -131,7 +132,13 @@ async def test_task_worker_runs_through_a_balance_and_a_new_release_adds_schedul
                 return len((await cluster.ok("n1", "GET", "/v1/schedules"))["schedules"]) == 3
 
             await eventually(are_scheduled, "the new periodic tasks are registered")
-    assert "ERROR" not in log.read_text()
+            assert "ERROR" not in log.read_text()
+
+            def run_across_shards() -> None:
+                module.app.chain(module.render.bind(1), module.notify).enqueue().result(timeout=WAIT_TIMEOUT_S)
+
+            with pytest.raises(TaskFailed, match=r"the workflow cannot continue.*different shards"):
+                await asyncio.to_thread(run_across_shards)
 
 
 async def test_celery_runs_through_a_balance_and_new_clients_get_replies(

@@ -125,7 +125,7 @@ async def _commit(
         if rejection.error_type == "stale-receipt":
             raise LeaseLost(f"cannot ack {message!r}: its lease was lost, so the next step was not sent") from rejection
         client.leases.track(message)
-        if isinstance(rejection, TooLarge) or rejection.status == 400:
+        if isinstance(rejection, TooLarge) or rejection.status == 400 or rejection.error_type == "different-shards":
             raise DeadLetter(
                 f"the workflow cannot continue, because its next message was rejected: {rejection}"
             ) from rejection
