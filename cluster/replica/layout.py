@@ -72,10 +72,13 @@ def stored_replicas(data: Path, node: str) -> list[str]:
 
 
 def read_layout(data: Path) -> Layout:
-    """Read a node's layout. It is empty if the file is missing or damaged, until shard 0 writes it again."""
+    """Read a node's layout. It is empty while the file is missing, damaged or unreadable.
+
+    A failed disk is left to the stores, which report it with the right exit code.
+    """
     try:
         return msgspec.json.decode((data / FILE).read_bytes(), type=Layout)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (OSError, msgspec.MsgspecError):
         return Layout()
 
 

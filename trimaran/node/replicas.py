@@ -36,10 +36,10 @@ class DataReplicas:
         except OSError:
             return self._wanted
         if (found.st_ino, found.st_mtime_ns) != self._file_id:
-            self._file_id, layout = (found.st_ino, found.st_mtime_ns), read_layout(self._data)
-            node = self._template.node
+            layout, node = read_layout(self._data), self._template.node
             # A node that is catching up may have the map before the membership that added it.
             if node in layout.nodes:
+                self._file_id = found.st_ino, found.st_mtime_ns
                 self._wanted = [self._child(name) for name in layout.replicas_on(node)]
                 self._retired = [name for name in stored_replicas(self._data, node) if layout.is_retired(name)]
         return self._wanted

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator, Callable, Collection
 from pathlib import Path
 
@@ -78,6 +79,19 @@ async def test_outdated_missing_or_damaged_layout_deletes_nothing(replicas: Data
     place(tmp_path, ShardMap(changes=9), node="n2")
     assert await poll(replicas, tmp_path) == (BOTH, BOTH)
     (tmp_path / FILE).write_text("{")
+    assert await poll(replicas, tmp_path) == (BOTH, BOTH)
+
+
+async def test_layout_is_read_again_after_an_io_error(
+    replicas: DataReplicas, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(path: Path) -> bytes:
+        raise OSError(errno.EIO, "Input/output error")
+
+    place(tmp_path, SPLITTING)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "read_bytes", fail)
+        assert await poll(replicas, tmp_path) == ([], BOTH)
     assert await poll(replicas, tmp_path) == (BOTH, BOTH)
 
 
