@@ -31,6 +31,7 @@ class Node:
     def request(self, method, path, content=None):
         route = f"{method} {path.partition('?')[0]}"
         self.requests.append((route, content))
+        assert len(self.requests) < 1000, "the command does not end"
         if route in (PLAN, START):
             msgspec.convert(content, GoalIn if route == PLAN else ShardTasksIn)
         answers = self.answers[route]
@@ -47,7 +48,6 @@ class Node:
 
     def sleep(self, duration_s):
         self.now_s += max(1.0, duration_s)
-        assert self.now_s < 10_000, "the command waits forever"
 
     def sent(self, route):
         return [content for each, content in self.requests if each == route]
