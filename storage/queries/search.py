@@ -76,16 +76,18 @@ def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
         return Refused(MALFORMED)
     if query.by == "consumer":
         return MessagesFound(list(islice(_held_by(state, query), HELD_MAX)))
+    is_wanted = listed(state, query.patterns)
     if query.queue:
         queue = find_queue(state, query.queue)
-        return MessagesFound([] if queue is None else list(_found_in(state, queue, query)))
+        return MessagesFound(list(_found_in(state, queue, query)) if queue and is_wanted(queue.name) else [])
     found, cost = list[FoundMessage](), 0
     for number, may_match in _by_key(state, query) if query.by == "key" else _by_id(state, query):
         if cost >= QUEUES_LOOKED_AT:
             return MessagesFound(found, number)
         cost += 1
         if may_match and (record := state.get(keys.queue_key(number))):  # missing if the queue was purged or deleted
-            more = list(_found_in(state, records.decode_queue(record), query))
+            queue = records.decode_queue(record)
+            more = list(_found_in(state, queue, query)) if is_wanted(queue.name) else []
             found += more
             cost += MATCH_COST * (1 + len(more))
     return MessagesFound(found)
@@ -119,8 +121,6 @@ def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tu
 
 
 def _found_in(state: State, queue: records.Queue, query: SearchMessages) -> Iterator[FoundMessage]:
-    if not listed(state, query.patterns)(queue.name):
-        return
     if query.by == "key":
         for chunk_id, chunk, segment in islice(keyed_after(state, queue, query.text, 0), KEYED_MAX):
             yield FoundMessage(queue.name, chunk_id + segment.first, state_of(segment), chunk.sent_ms, "key")

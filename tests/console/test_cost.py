@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, call, patch
 
 import pytest
 
@@ -17,6 +17,7 @@ from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
 from trimaran.api.overview import flow_history, problems, queue_table
 from trimaran.api.overview.queue_table import Queues
+from trimaran.storage.keys import PLACEMENT_KEY
 from trimaran.storage.operations.queues import ListQueues, PutQueue, QueueInfo
 from trimaran.storage.operations.search import ListHolders, SearchMessages
 from trimaran.storage.queries import search
@@ -38,11 +39,15 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 def reads(node: Gateway, query: Any) -> int:
+    """Count a query's reads, apart from those of the shard's placement, whose number must be constant."""
     store = node.client.store
     assert isinstance(store, Counted)
     store.reads.clear()
-    answer(store, query)
-    return store.reads.total()
+    with patch.object(store, "get", wraps=store.get) as get:
+        answer(store, query)
+    placement_reads = get.call_args_list.count(call(PLACEMENT_KEY))
+    assert placement_reads <= 2
+    return store.reads.total() - placement_reads
 
 
 async def test_search_skips_queues_without_candidates(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
