@@ -140,6 +140,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     checks: None until the node has published any. Release 0.1.0 never does.
     map_version: in shard 0, the version of the applied shard map.
     sealed: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
+    snapshot_error: the latest failure of the snapshot transfer that it is retrying, or None.
     """
 
     node: str
@@ -164,6 +165,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     checks: SelfChecks | None = None
     map_version: int = 0
     sealed: tuple[int, str] | None = None
+    snapshot_error: str | None = None
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):

@@ -556,6 +556,7 @@ class Replica:
             has_old_idempotency_keys=self._migration.has_old_idempotency_keys(self.clock.now_ms()),
             map_version=self.shard_map.version,
             sealed=(engine.last_index, engine.data_id) if engine.is_sealed else None,
+            snapshot_error=engine.snapshot_error,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

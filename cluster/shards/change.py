@@ -17,7 +17,7 @@ from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.errors import ChangeError
 from trimaran.cluster.shards.requests import TIMEOUT_MS, ask, put_map, read_names
 from trimaran.storage.operations.shards.operations import BeginSplit, CleanUpSplit, EndSplit, Fence, GetPlacement
-from trimaran.storage.records.shards import Change, Founding, ShardMap, Split
+from trimaran.storage.records.shards import Change, Founding, Placement, ShardMap, Split
 
 POLL_S = 0.005
 """Interval at which reports are checked while clients are waiting for the fenced names."""
@@ -62,8 +62,8 @@ class ChangeRunner:
         if placement.split is None:
             begin = BeginSplit(change.number, shard_map.steps, task.patterns, task.kind == "assign")
             placement = (await ask(router, task.shard, begin)).placement
-        split = placement.split
-        if self._is_open(split):
+        split = _split_of(change, placement)
+        if not (split.conflict or split.fence_index):
             # Links from now on are recorded as conflicts, and older ones are found here.
             if not self._are_names_checked:
                 tasks.check_names(task, await read_names(router, task.shard))
@@ -71,17 +71,12 @@ class ChangeRunner:
             await self._add_learners(change)
             if not await self._are_learners_current(change):
                 return None
-            split = (await ask(router, task.shard, Fence(change.number))).placement.split
-        if split is None or split.change != self.number:
-            return None  # this change has ended, and `shard_map` is outdated
+            split = _split_of(change, (await ask(router, task.shard, Fence(change.number))).placement)
         if split.conflict:
             raise tasks.conflict_error(split.conflict)
         if task.kind == "assign":
             return tasks.decided(shard_map)
         return tasks.decided(shard_map, await self._await_fence(shard_map, change, split.fence_index))
-
-    def _is_open(self, split: Split | None) -> bool:
-        return split is not None and split.change == self.number and not (split.conflict or split.fence_index)
 
     async def _are_learners_current(self, change: Change) -> bool:
         """Whether the new replicas keep up so well that the fence will be short."""
@@ -153,6 +148,9 @@ class ChangeRunner:
                 try:
                     await client.change_members("add", name, address, timeout_ms=TIMEOUT_MS)
                 except ChangeRefusedError as refused:
+                    if refused.code in ("name_removed", "address_in_use"):
+                        detail = f"Shard {change.task.shard} refused its new replica: {refused.detail}"
+                        raise ChangeError("invalid", detail, "Nothing was moved. Try again.") from None
                     if refused.code != "name_in_use":  # that only means that its node has moved since
                         raise
                 self._added.add(name)
@@ -171,6 +169,19 @@ class ChangeRunner:
     async def _remove(self, change: Change, names: Iterable[str]) -> None:
         for name in names:
             await self._router.client_of(change.task.shard).change_members("remove", name, timeout_ms=TIMEOUT_MS)
+
+
+def _split_of(change: Change, placement: Placement) -> Split:
+    """Return the shard's record of `change`. Raises `ChangeError` if it has another.
+
+    Usually the change has ended, and the compare-and-set that cancels it fails. But a forced recovery of shard 0 can
+    lose changes, whose numbers are then used again. Deciding on their fence would cut the shard at other names.
+    """
+    split, expected = placement.split, (change.number, change.task.patterns, change.task.kind == "assign")
+    if split is None or (split.change, split.patterns, split.is_assignment) != expected:
+        detail = f"Shard {change.task.shard} has taken part in a change that the shard map has lost"
+        raise ChangeError("invalid", detail, "Nothing was moved. Try again.")
+    return split
 
 
 async def _within(timeout_s: float, condition: Callable[[], bool], poll_s: float) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
@@ -194,18 +195,32 @@ async def check_plan(router: ShardRouter, shard_map: ShardMap, planned: Sequence
         tasks.check_space(task, sizes[origin], resources)
         tasks.check_ports(shard_map, task, resources)
         if task.kind != "move":
-            if origin not in names:
-                names[origin] = await read_names(router, origin)
-            tasks.check_names(task, _names_in(task.shard, names[origin], Routes(shard_map.steps)))
-            origins.setdefault(task.target, origin)
+            if task.shard not in names:
+                names[task.shard] = await read_names(router, task.shard)
+            tasks.check_names(task, names[task.shard])
+        if task.kind == "split":
+            origins[task.target] = origin
+            names[task.shard], names[task.target] = _divide(names[task.shard], task.patterns)
+        if task.shard == 0:  # the other nodes delete all messages
+            resources = resources | {
+                node: replace(each, spare_bytes=each.spare_bytes + sizes[0])
+                for node, each in resources.items()
+                if node not in task.nodes
+            }
         copied.append(sizes[origin] if task.nodes else 0)
         shard_map = tasks.after(shard_map, [task])
+        await asyncio.sleep(0)  # a long plan must not hold up the gateway's other requests
     return copied
 
 
-def _names_in(shard: int, names: Names, routes: Routes) -> Names:
-    resources = [each for each in names.resources if routes.shard_of(each.name) == shard]
-    return Names(resources, [link for link in names.links if routes.shard_of(link[0]) == shard])
+def _divide(names: Names, patterns: Sequence[str]) -> tuple[Names, Names]:
+    """Return the names that stay, and those that `patterns` take away."""
+    leaves, parts = matcher(patterns), (Names([], []), Names([], []))
+    for resource in names.resources:
+        parts[bool(leaves(resource.name))].resources.append(resource)
+    for link in names.links:
+        parts[bool(leaves(link[0]))].links.append(link)
+    return parts
 
 
 async def _idle_map(router: ShardRouter) -> ShardMap:

@@ -18,6 +18,8 @@ from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMa
 from trimaran.storage.roles import ALL_QUEUES, matcher
 
 MIB = 1024 * 1024
+STEPS_MAX, PATTERN_BYTES_MAX = 1000, MIB
+"""Limits of the splits and assignments in the map. It only grows, and must fit into one log entry."""
 
 
 def describe_task(task: Task) -> str:
@@ -44,9 +46,9 @@ def check_task(shard_map: ShardMap, task: Task, members: Collection[str]) -> Non
         raise _invalid("A node cannot have two replicas of one shard")
     if task.kind == "move":
         _check_move(shard_map, task)
-    elif not task.patterns:
-        raise _invalid("No names were given")
-    elif task.kind == "assign":
+        return
+    _check_patterns(shard_map, task)
+    if task.kind == "assign":
         if task.target not in shard_map.shards:
             raise _invalid(f"There is no shard {task.target} that could take the names")
         if task.target == task.shard or task.nodes:
@@ -55,6 +57,18 @@ def check_task(shard_map: ShardMap, task: Task, members: Collection[str]) -> Non
         raise _invalid(f"The next shard is number {next_shard(shard_map)}, not {task.target}")
     elif not 0 < len(task.nodes) < VOTERS_MAX:
         raise _invalid(f"A shard has between 1 and {VOTERS_MAX - 1} replicas")
+
+
+def _check_patterns(shard_map: ShardMap, task: Task) -> None:
+    if not task.patterns:
+        raise _invalid("No names were given")
+    groups = [task.patterns, *(step.patterns for step in shard_map.steps)]
+    if len(groups) > STEPS_MAX or sum(len(" ".join(group)) + 1 for group in groups) > PATTERN_BYTES_MAX:
+        detail = (
+            f"The shard map is full: it holds at most {STEPS_MAX} splits and assignments, "
+            f"with {PATTERN_BYTES_MAX // MIB} MiB of patterns"
+        )
+        raise ChangeError("invalid", detail, "Give new queues names that match the patterns of their shard.")
 
 
 def _check_move(shard_map: ShardMap, task: Task) -> None:
@@ -103,7 +117,8 @@ def check_space(task: Task, size_bytes: int, resources: Mapping[str, ResourcesRe
                 f"{node} lacks the free space for a copy of shard {task.shard}: "
                 f"that needs {-(-size_bytes // MIB)} MiB, and {max(0, spare_bytes) // MIB} MiB are available"
             )
-            raise ChangeError("no_space", detail, "Free up disk space, drain queues, or choose another node.")
+            remedy = "Free up disk space, drain queues, or choose a node with a larger disk and --store-bytes-max."
+            raise ChangeError("no_space", detail, remedy)
 
 
 def check_ports(shard_map: ShardMap, task: Task, resources: Mapping[str, ResourcesResponse]) -> None:

@@ -34,7 +34,7 @@ _SHARD_REMEDIES = {
     "busy": "Wait for the current change or cancel it, and make a new plan.",
     "linked": "Choose patterns that match both names, or neither.",
     "names_in_use": "Use a narrower pattern, or split the shard.",
-    "no_space": "Free up disk space, drain queues, or choose another node.",
+    "no_space": "Free up disk space, drain queues, or choose a node with a larger disk and `--store-bytes-max`.",
     "no_port": "Restart the node with more ports in `--shard-ports`.",
     "node_unavailable": "Start the node, or choose another one.",
 }

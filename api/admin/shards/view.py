@@ -101,10 +101,20 @@ def describe_change(router: ShardRouter) -> ShardChangeOut:
     """Describe the progress of the latest plan, from the cached map and the latest reports."""
     shard_map, current = router.shard_map, None
     if (change := shard_map.change) is not None:
-        current = CurrentTask(change.number, TaskBody.of(change.task), change.phase, _percent(router, change))
+        task = TaskBody.of(change.task)
+        current = CurrentTask(change.number, task, change.phase, _percent(router, change), _problem(router, change))
     return ShardChangeOut(
         shard_map.version, current, list(map(TaskBody.of, shard_map.planned)), shard_map.failure or None
     )
+
+
+def _problem(router: ShardRouter, change: Change) -> str | None:
+    """Return why a copy is failing. It is retried without a limit, for example while its sources lack disk space."""
+    reports = router.client_of(change.task.shard).reports()
+    for name in change.added if change.phase == "copying" else ():
+        if name in reports and (cause := reports[name].snapshot_error or reports[name].shortage):
+            return f"last error on {node_of(name)}: {cause}"
+    return None
 
 
 def _percent(router: ShardRouter, change: Change) -> int:

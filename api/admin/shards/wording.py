@@ -50,7 +50,8 @@ def describe_phase(current: Mapping[str, Any]) -> str:
     """Describe how far a `CurrentTask` has come."""
     if current["phase"] != "copying":
         return "in effect, cleaning up" if current["phase"] == "decided" else "cancelled, being undone"
-    return f"copying, {current['percent']} %" if current["task"]["nodes"] else "checking the names"
+    state = f"copying, {current['percent']} %" if current["task"]["nodes"] else "checking the names"
+    return f"{state}; {current['problem']}" if current.get("problem") else state
 
 
 def core_percent(shard: Mapping[str, Any]) -> float | None:

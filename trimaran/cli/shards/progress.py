@@ -113,4 +113,4 @@ class _ProgressLines:
             print_stderr(printable(f"{position} {task}"))
         elif now_s - self._reported_s >= (REMINDER_S if state == self._state else PROGRESS_S):
             self._state, self._reported_s = state, now_s
-            print_stderr(f"      {state}")
+            print_stderr(printable(f"      {state}"))
