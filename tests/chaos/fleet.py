@@ -233,13 +233,14 @@ class Fleet(Cluster):
             f"{log.stem} logged {what}" for log in logs for what in forbidden_events(log.read_text(errors="replace"))
         ]
 
-    def shard_pid(self, name: str) -> int | None:
-        """Return the PID of the node's shard, the process that writes to its disk."""
+    def shard_pid(self, name: str, replica: str = "") -> int | None:
+        """Return the PID of the node's shard, the process that writes to its disk, or that of the given replica."""
         if not self.is_running(name):
             return None
         for pid in self.nodes[name].children():
             try:
-                if b"trimaran.cluster.shard" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                command = Path(f"/proc/{pid}/cmdline").read_text()
+                if "trimaran.cluster.shard" in command and (not replica or f'"{replica}"' in command):
                     return pid
             except OSError:
                 continue

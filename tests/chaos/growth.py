@@ -6,7 +6,10 @@ Faults are injected while the shards change. A plan that they cancel is made aga
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import time
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -18,6 +21,8 @@ from tests.chaos.load import Load
 from tests.chaos.run import PROFILE, Plan, Run, Verdict, main, print_progress
 from tests.processes.nodes import LONG_TIMEOUTS, POLL_S, eventually
 from tests.releases.checkout import WORKING_TREE
+from trimaran.cluster.raft.names import replica_name
+from trimaran.cluster.shards.change import FENCE_S as FENCE_TIMEOUT_S
 
 GROWTH_FAULTS = (
     *("kill-one", "kill-leader", "kill-majority", "kill-all", "pause-one", "pause-leader", "pause-majority"),
@@ -44,6 +49,8 @@ STRIKE_CHANCE = 0.5
 """The probability that a fault follows when a change enters a new phase, or when its copies have caught up."""
 FENCE_S = 0.5
 """The longest delay of such a fault. A split's fence follows within about this time."""
+FREEZE_CHANCE = 0.4
+"""The probability that a split's copy is stopped when it has caught up, which usually cancels it after the fence."""
 STRIKE_S = 8.0
 """The longest time until a fault is injected anyway, so that faults also hit the middle of a phase."""
 GOAL_S = 600.0
@@ -193,13 +200,28 @@ class GrowthRun(Run):
             if not self.plan.kinds or (current := change["current"]) is None:
                 continue
             previous, phase = phase, (current["number"], current["phase"], current["percent"] >= 99)
-            if phase != previous and self.rng.random() < STRIKE_CHANCE:
+            is_near_fence = phase != previous and phase[1:] == ("copying", True) and current["task"]["kind"] == "split"
+            if is_near_fence and now_s < faults_end_s and self.rng.random() < FREEZE_CHANCE:
+                await self._freeze_copy(fleet, load, current)
+            elif phase != previous and self.rng.random() < STRIKE_CHANCE:
                 strike_s = min(strike_s, now_s + FENCE_S * self.rng.random() ** 2)
-            if strike_s < now_s < faults_end_s:
+            if strike_s < now_s < faults_end_s:  # after a frozen copy, this hits the cancellation
                 kind = current["task"]["kind"]
                 self._report(f"change {current['number']}, a {kind}, is {current['phase']} at {current['percent']} %")
                 await self._episode(fleet, load, [each(fleet, self.rng) for each in self._choose([*self.plan.kinds])])
                 strike_s = time.monotonic() + self.rng.uniform(0, STRIKE_S)
+
+    async def _freeze_copy(self, fleet: ShardedFleet, load: Load, change: dict[str, Any]) -> None:
+        """Stop the process of one new replica for longer than the controller waits for it."""
+        node = self.rng.choice(change["task"]["nodes"])
+        replica = replica_name(node, change["task"]["target"], change["number"])
+        if (pid := fleet.shard_pid(node, replica)) is not None:
+            os.kill(pid, signal.SIGSTOP)
+            await self._wait(load, FENCE_TIMEOUT_S + FENCE_S)
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+            self.shard_changes["copy frozen"] += 1
+            self._report(f"{replica} was frozen")
 
 
 if __name__ == "__main__":
