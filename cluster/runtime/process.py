@@ -131,12 +131,12 @@ def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _is_late_tls_write(error: BaseException, context: dict[str, Any]) -> bool:
-    """Whether uvloop's TLS layer wrote to a connection that had just been lost. The loss is reported as usual."""
-    transport = context.get("transport")
+    """Whether uvloop's TLS layer wrote to a socket that uvloop had just closed, as it does when a dial times out.
+
+    The transport does not report that it is closing then, so only the text identifies this error.
+    """
     return (
         context["message"] == "Fatal error on SSL protocol"
-        and transport is not None
-        and transport.is_closing()
         and isinstance(error, RuntimeError)
         and str(error).endswith("the handler is closed")
     )

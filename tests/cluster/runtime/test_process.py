@@ -43,7 +43,7 @@ def test_log_line_is_a_single_write(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_tls_write_to_a_lost_connection_does_not_end_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
-    """uvloop reports this when a peer disconnects at a bad moment. Bugs in a protocol arrive with the same message."""
+    """uvloop reports this on stalled nodes. Bugs in a protocol arrive with the same message."""
     failures, bug = list[BaseException](), RuntimeError("a bug")
     monkeypatch.setattr(process, "fail", lambda event, error: failures.append(error))
 
@@ -57,8 +57,7 @@ def test_tls_write_to_a_lost_connection_does_not_end_the_process(monkeypatch: py
         with pytest.raises(RuntimeError) as late:
             transport.write(b"x")
         for error in (late.value, bug):
-            context = {"message": "Fatal error on SSL protocol", "exception": error, "transport": transport}
-            loop.call_exception_handler(context)
+            loop.call_exception_handler({"message": "Fatal error on SSL protocol", "exception": error})
 
     uvloop.run(report())
     assert failures == [bug]
