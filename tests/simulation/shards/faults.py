@@ -12,6 +12,7 @@ from tests.simulation.shards.plan import NODES, Fault
 from tests.simulation.shards.world import Node, NodeProcess, World
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.replica.layout import Layout
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.requests import TIMEOUT_MS, put_map
 from trimaran.storage.operations.queues import PutQueue
@@ -40,7 +41,7 @@ def _inject(world: World, fault: Fault, victims: Victims | None) -> None:
 
 
 def _find(world: World, victim: str, current: NodeProcess | None) -> Victims:
-    """Return the running processes in a role. Leaders crash together with their nodes."""
+    """Return the running processes in a role. Leaders come with their nodes, and "gateway" is not the controller's."""
     task, change, processes = world.steps.task, world.oracle.shard_map.change, world.processes
     assert task is not None
     if victim.startswith("learner"):
@@ -51,6 +52,8 @@ def _find(world: World, victim: str, current: NodeProcess | None) -> Victims:
     leader = world.leader(task.shard if victim == "parent leader" else 0)
     if leader is None or not victim:
         return []
+    if victim == "gateway":
+        return [each for each in processes.values() if each.router and each.machine is not leader.machine][:1]
     on_node = _processes_on(world, leader.machine)
     if victim == "controller":
         return [each for each in on_node if each.router is not None]
@@ -91,6 +94,13 @@ def wipe(world: World, victims: Victims, length_s: float) -> None:
     for process in _find(world, "learner", victims[0]):
         crash(world, [process], min(length_s, 0.2))
         process.machine.disks[process.name].wipe()
+
+
+def wipe_node(world: World, victims: Victims, length_s: float) -> None:
+    """Replace a node's disk. Its replica of shard 0 may then replay old maps."""
+    node = victims[0].machine
+    crash(world, _processes_on(world, node), min(length_s, 0.2))
+    node.layout, node.disks = Layout(), {}
 
 
 def hand_over(world: World, victims: Victims, length_s: float) -> None:
@@ -197,6 +207,6 @@ FAULTS: dict[str, Callable[[World, Victims, float], None]] = {
     each.__name__: each
     for each in (
         *(crash, power_cut, pause, wipe, hand_over, isolate, block_one_way, cut, delay_requests, delay_responses, lag),
-        *(second_controller, cancel, link),
+        *(wipe_node, second_controller, cancel, link),
     )
 }

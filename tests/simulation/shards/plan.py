@@ -25,7 +25,7 @@ _RANDOM_STEPS = {
 }
 _RANDOM_FAULTS = (
     *("crash", "crash", "power_cut", "pause", "isolate", "block_one_way", "cut", "delay_requests", "delay_responses"),
-    *("lag", "wipe", "second_controller", "cancel", "hand_over", "link"),
+    *("lag", "wipe", "wipe_node", "second_controller", "cancel", "hand_over", "link"),
 )
 
 
@@ -91,10 +91,10 @@ def make(seed: int) -> Plan:
     for kind in kinds:
         faults = []
         for name in rng.choices(_RANDOM_FAULTS, k=rng.choice((1, 2, 3, 4))):
-            if name == "wipe" and is_wiped:
+            if name.startswith("wipe") and is_wiped:
                 continue  # a shard that loses two of three disks waits for an operator
-            is_wiped |= name == "wipe"
-            step, victim = rng.choice(_RANDOM_STEPS[kind]), rng.choice(VICTIMS)
+            is_wiped |= name.startswith("wipe")
+            step, victim = rng.choice(_RANDOM_STEPS[kind]), rng.choice((*VICTIMS, "gateway"))
             length_s, delay_s = rng.choice((0.2, 0.8, 2.0, 4.5)), rng.choice((0.0, 0.0, 0.003, 0.05, 0.5))
             faults.append(Fault(name, step, victim, length_s, delay_s))
         changes.append(PlannedChange(kind, tuple(faults)))
