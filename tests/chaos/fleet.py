@@ -184,6 +184,7 @@ class Fleet(Cluster):
             return await self._roles() == dict.fromkeys(self.nodes, "voter")
 
         await eventually(votes, f"{name} votes", RECOVERY_S)
+        await self.ready(name)  # its replica can vote before its gateway listens
         self.serving.append(name)
         return name
 

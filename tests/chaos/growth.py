@@ -18,7 +18,7 @@ from tests.chaos.fault_releases import finish_upgrade
 from tests.chaos.fleet import MIB, RECOVERY_S, Fleet
 from tests.chaos.history import Findings, History
 from tests.chaos.load import Load
-from tests.chaos.run import PROFILE, Plan, Run, Verdict, main, print_progress
+from tests.chaos.run import PROFILE, Plan, Run, main, print_progress
 from tests.processes.nodes import LONG_TIMEOUTS, POLL_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from trimaran.cluster.raft.names import replica_name
@@ -106,10 +106,11 @@ class GrowthRun(Run):
         super().__init__(directory, plan)
         self.fleet_type = ShardedFleet if plan.kinds else PatientFleet
 
-    def _verdict(self, found: Findings, violations: list[str], history: History, seconds: float) -> Verdict:
+    def _check(self, history: History, *, drained: bool) -> Findings:
+        found = super()._check(history, drained=drained)
         if not self.plan.kinds and history.failures:
-            violations = [*violations, f"requests failed without a fault: {dict(history.failures)}"]
-        return super()._verdict(found, violations, history, seconds)
+            found.violations.append(f"requests failed without a fault: {dict(history.failures)}")
+        return found
 
     def _report(self, text: str) -> None:
         print_progress(f"  [{time.monotonic() - self.began_s:5.0f} s] {text}")
@@ -120,8 +121,7 @@ class GrowthRun(Run):
         await self._upgrade(fleet, load)
         self._report("the upgrade is finished")
         for _ in range(ADDED_NODES):
-            await fleet.ready(name := await fleet.add_member())
-            self._report(f"{name} was added")
+            self._report(f"{await fleet.add_member()} was added")
         await self._await_links(fleet)
         goal = {"kind": "balance", "shards": self.rng.choice(SHARDS), "sample_ms": 1000}
         await self._reach(fleet, load, goal, BALANCE_SHARE * self.plan.seconds)

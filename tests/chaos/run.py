@@ -146,11 +146,14 @@ class Run:
             except AssertionError as error:
                 violations.append(f"liveness: {error}")
             violations += [f"node: {trouble}" for trouble in fleet.trouble + fleet.defects()]
-        found = check(load.history, drained=is_drained)
+        found = self._check(load.history, drained=is_drained)
         if violations or found.violations:
             (self.directory / HISTORY).write_bytes(msgspec.json.encode(load.history))
         self._first_writes(load.history)
         return self._verdict(found, violations, load.history, time.monotonic() - began_s)
+
+    def _check(self, history: History, *, drained: bool) -> Findings:
+        return check(history, drained=drained)
 
     def _verdict(self, found: Findings, violations: list[str], history: History, seconds: float) -> Verdict:
         return Verdict(
