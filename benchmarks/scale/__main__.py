@@ -20,7 +20,7 @@ import uvloop
 
 from benchmarks.scale.cgroups import UnavailableError
 from benchmarks.scale.measurements import busiest_node_share, fullest_node_bytes, limited_throughput
-from benchmarks.sizes.traffic import GIB, KIB, MIB, Flow
+from benchmarks.sizes.traffic import KIB, MIB, Flow
 from tests.processes.nodes import LONG_TIMEOUTS
 from tests.shards.cluster import ShardedCluster
 from trimaran.cli.terminal.output import print_line, print_table
@@ -28,10 +28,12 @@ from trimaran.cli.terminal.output import print_line, print_table
 QUEUES = 18
 """A multiple of every number of nodes and shards, so that an even spread is possible."""
 BACKLOG_BODY_BYTES, BACKLOG_BATCH = 64 * KIB, 16
-STORE_BYTES_MAX = 4 * GIB
-"""A store preallocates files in proportion to its limit. This keeps them as small next to the backlog as they are in a
-real cluster with the default limit.
-"""
+FLAGS = (*LONG_TIMEOUTS, "--scrub-interval-ms", "0")
+"""The daily scrub would otherwise run during the measurement, because every store is new."""
+
+
+SETTLED_S = 45.0
+"""Disk use counts as final once it has not fallen for this long. Compaction pauses for 30 s between its sweeps."""
 
 
 class Case(NamedTuple):
@@ -64,7 +66,7 @@ async def fill(cluster: ShardedCluster, size: int) -> None:
 
 
 async def measure(case: Case, options: argparse.Namespace, directory: Path) -> Result:
-    async with ShardedCluster(directory, 3, (*LONG_TIMEOUTS, "--store-bytes-max", str(STORE_BYTES_MAX))) as cluster:
+    async with ShardedCluster(directory, 3, FLAGS) as cluster:
         await fill(cluster, options.backlog_mib * MIB)
         if case.nodes > 3:
             await cluster.change("enable")  # first, so that the new nodes need not copy the whole backlog
@@ -73,7 +75,7 @@ async def measure(case: Case, options: argparse.Namespace, directory: Path) -> R
             await cluster.change("balance")
         placement = await cluster.placement()
         assert max(1, len(placement)) == case.shards, f"balance has made the shards {placement}"
-        stored_bytes = await fullest_node_bytes(cluster)
+        stored_bytes = await fullest_node_bytes(cluster, SETTLED_S if case.nodes > 3 and options.backlog_mib else 1)
         # `balance` deals equal families out in turn. This order gives every node clients of every shard.
         urls = [node.url for node in cluster.nodes.values()]
         flows = [Flow(urls[number * len(urls) // QUEUES], f"q{number:02}-work") for number in range(QUEUES)]

@@ -11,9 +11,7 @@ from pathlib import Path
 from benchmarks.scale.cgroups import limited
 from benchmarks.sizes.traffic import Flow, paced
 from tests.processes.nodes import Cluster, Node
-
-SETTLED_S = 20.0
-"""Disk use counts as final once it has not fallen for this long. Logs are retained for half of that."""
+from trimaran.storage.log.preallocation import SPARE_SUFFIX
 
 
 def _pids(node: Node) -> list[int]:
@@ -31,17 +29,18 @@ def _cpu_s(pids: Sequence[int]) -> float:
 
 
 def _disk_bytes(directory: Path) -> int:
+    """Return a node's disk use without its empty, preallocated files, which are a constant for each replica."""
     total = 0
     for path in directory.rglob("*"):
         with suppress(FileNotFoundError):
-            total += 512 * path.stat().st_blocks
+            total += 0 if path.suffix == f".{SPARE_SUFFIX}" else 512 * path.stat().st_blocks
     return total
 
 
-async def fullest_node_bytes(cluster: Cluster) -> int:
-    """Return the disk use of the fullest node, once the nodes have released the space of the queues that left."""
+async def fullest_node_bytes(cluster: Cluster, settled_s: float) -> int:
+    """Return the disk use of the fullest node, once the total has not fallen for `settled_s`."""
     lowest, since_s = None, time.monotonic()
-    while time.monotonic() - since_s < SETTLED_S:
+    while time.monotonic() - since_s < settled_s:
         sizes = [_disk_bytes(node.directory) for node in cluster.nodes.values()]
         if lowest is None or sum(sizes) < 0.99 * lowest:
             lowest, since_s = sum(sizes), time.monotonic()

@@ -98,7 +98,8 @@ class Housekeeping:
         used_bytes = self._log.used_bytes
         is_low_on_space = available_bytes < max(used_bytes // LOW_SPACE_DIVISOR, 2 * self._reserve_bytes)
         is_thorough = is_low_on_space or monotonic() < self._thorough_until_s
-        if (is_thorough or used_bytes > COMPACTION_BYTES_MIN) and not self._is_backing_off(is_low_on_space=is_thorough):
+        is_due = is_thorough or used_bytes > COMPACTION_BYTES_MIN
+        if is_due and not self._is_backing_off(is_low_on_space=is_low_on_space):
             found = self._log.start_compaction(self._live, is_low_on_space=is_thorough)
             if found is not None:
                 if self._sweep is None or self._sweep.ended_s is not None:
