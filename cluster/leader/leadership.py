@@ -128,7 +128,8 @@ class Leadership:
         self._reads = Reads(engine, outbox, monotonic, self._answer)
         self.receives = Receives(store, clock, monotonic, self._indexing)
         self.completion_waiters = CompletionWaiters()
-        self.changes = MemberChanges(engine)
+        new_until_s = monotonic() + tuning.election_min_s
+        self.changes = MemberChanges(engine, lambda: monotonic() < new_until_s)
 
     def submit(self, requests: Iterable[GatewayRequest]) -> None:
         """Accept a gateway's requests."""

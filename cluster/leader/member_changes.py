@@ -7,6 +7,7 @@ at a time. A leader that is to be removed hands over first, and the gateway rese
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from trimaran.cluster.network.wire import MemberChangeRequest, MemberChangeResponse
@@ -25,8 +26,9 @@ class _QueuedChange:
 class MemberChanges:
     """The membership changes that one leader has been asked for. Used only within its ticks."""
 
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+    def __init__(self, engine: Engine, is_new: Callable[[], bool] = lambda: False) -> None:
+        """`is_new` says whether this leader was elected so recently that healthy voters may not have responded yet."""
+        self._engine, self._is_new = engine, is_new
         self._queue: deque[_QueuedChange] = deque()
 
     def add(self, gateway: object, request: MemberChangeRequest) -> None:
@@ -60,6 +62,8 @@ class MemberChanges:
             elif engine.may_change:
                 change.index = engine.change_membership(wanted)
         except ChangeRefusedError as refused:
+            if refused.code == "no_majority_left" and self._is_new():
+                return None
             return MemberChangeResponse(number, refused.code, refused.detail)
         return None
 

@@ -106,3 +106,13 @@ def test_disconnected_gateway_gets_no_response() -> None:
     leader.changes.forget_gateway("gone")
     assert leader.advance() == []
     assert leader.harness.engine.membership.learners == {}
+
+
+def test_new_leader_waits_for_the_other_voters_before_it_refuses_a_removal() -> None:
+    leader, is_new = Leader(), True
+    leader.changes = MemberChanges(leader.harness.engine, lambda: is_new)
+    leader.harness.engine.disconnected("b")
+    leader.ask("remove", "c")
+    assert leader.advance() == []
+    is_new = False
+    assert [response.code for _, response in leader.advance()] == ["no_majority_left"]
