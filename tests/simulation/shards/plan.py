@@ -52,6 +52,7 @@ class Plan(msgspec.Struct, frozen=True):
     log_retention_s: a short one makes new replicas start from a snapshot.
     skews_s: how far each node's wall clock is set forward once the cluster has been founded.
     is_seamless: whether every request must succeed, except on a node that has crashed.
+    assigned_names_step: when clients begin to use the names of an assignment. Before its fence, that cancels it.
     """
 
     seed: int
@@ -60,6 +61,7 @@ class Plan(msgspec.Struct, frozen=True):
     checkpoint_chance: float = 0.1
     skews_s: tuple[float, ...] = (0.0, 20.0, 20.0, 0.0)
     is_seamless: bool = False
+    assigned_names_step: str = "commit Fence"
 
 
 def directed(kind: str, *faults: Fault, seed: int = 0, is_seamless: bool = False) -> Plan:
@@ -99,4 +101,6 @@ def make(seed: int) -> Plan:
             faults.append(Fault(name, step, victim, length_s, delay_s))
         changes.append(PlannedChange(kind, tuple(faults)))
     skews_s = tuple(rng.choice((0.0, 0.3, -20.0, 20.0)) for _ in NODES)
-    return Plan(seed, tuple(changes), rng.choice((0.2, 0.2, 10.0)), rng.choice((0.03, 0.1, 0.5)), skews_s)
+    retention_s, chance = rng.choice((0.2, 0.2, 10.0)), rng.choice((0.03, 0.1, 0.5))
+    step = rng.choice(("request BeginSplit", "request Fence", "commit Fence", "commit map decided"))
+    return Plan(seed, tuple(changes), retention_s, chance, skews_s, assigned_names_step=step)

@@ -113,17 +113,12 @@ class Run:
     async def _change(self, position: int) -> None:
         change = self.world.plan.changes[position]
         task = self._choose_task(change.kind)
-        if task.kind == "assign":
-            self.world.scheduler.later(self._rng.choice((0.01, 0.03, 0.3)), self._use_assigned_names)
         is_done = await self._attempt(task, position)
         self._oracle.totals[f"{change.kind}: {'done' if is_done else 'cancelled'}"] += 1
         if not is_done and not await self._attempt(task, None):
             failure = self._oracle.shard_map.failure
             if not ("exists already" in failure or (self._oracle.links and "is used together" in failure)):
                 self._oracle.violate(SUCCEEDS, failure)
-
-    def _use_assigned_names(self) -> None:
-        self.world.spawn(self._clients.start_family(ASSIGNED))
 
     def _choose_task(self, kind: str) -> Task:
         shard_map = self._oracle.shard_map
@@ -147,6 +142,8 @@ class Run:
             world.say(world.present.name, f"step: {step}")
             if position is None:
                 return
+            if task.kind == "assign" and step == world.plan.assigned_names_step:
+                world.spawn(self._clients.start_family(ASSIGNED))
             if position == len(world.plan.changes) - 1:
                 self._on_last_change(step)
             due = [fault for fault in world.plan.changes[position].faults if fault.step == step]

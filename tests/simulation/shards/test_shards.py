@@ -30,6 +30,7 @@ def test_a_change_survives_a_fault_at_a_critical_step(kind: str, step: str, vict
     result = run_plan(at_step(kind, step, victim))
     assert result.check is None, result.detail
     assert result.totals["faults: cancel" if victim == "operator" else "faults: crash"] == 1
+    assert victim == "operator" or f"{kind}: done" in result.totals
 
 
 @pytest.mark.parametrize("seed", range(2))
