@@ -58,7 +58,7 @@ from trimaran.cluster.network.wire import (
     SelfChecks,
     control_request_decoder,
 )
-from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.backup_source import refusal_of
 from trimaran.cluster.replica.lifecycle import Lifecycle
@@ -71,6 +71,10 @@ REPORT_S = 0.2
 SAME_REPORT_S = 0.5
 """Minimum interval between identical reports from a follower. A leader reports more often, because gateways suspect it
 after a much shorter silence.
+"""
+SHARDED_REPORT_S = 0.9
+"""Minimum interval between a follower's routine reports in a sharded cluster, where every gateway hears from every
+replica. With the delay of a status check, it stays below the silence at which gateways show a replica as unreachable.
 """
 DIGEST_POLL_S = 0.02
 """Interval at which a running digest is polled for completion."""
@@ -257,7 +261,8 @@ class Gateways:
         self._answer_local_reads()
         self._digests.answer()
         report, last, now_s = self._report(), self._last, time.monotonic()
-        if last is not None and now_s - self._last_s < REPORT_S and _urgent_fields(report) == _urgent_fields(last):
+        is_recent = last is not None and now_s - self._last_s < self._interval_s(report)
+        if last is not None and is_recent and _urgent_fields(report) == _urgent_fields(last):
             return report
         if last is None or (report.leader, report.term, report.serving) != (last.leader, last.term, last.serving):
             _log.info("leader", leader=report.leader, term=report.term, serving=report.serving)
@@ -271,6 +276,13 @@ class Gateways:
             for gateway in self._connected:
                 gateway.send(REPORT, encoded)
         return report
+
+    def _interval_s(self, report: Report) -> float:
+        """Return the interval between routine reports. The controller follows a learner's progress closely."""
+        if report.serving or not (report.map_version or shard_of(self._node)):
+            return REPORT_S
+        is_copying = shard_of(self._node) and self._node not in self._lifecycle.replica.engine.membership.voters
+        return REPORT_S if is_copying or report.trouble is not None else SHARDED_REPORT_S
 
     def next_wakeup(self) -> float:
         """Return the monotonic time in seconds at which reports or digests next need a tick."""
