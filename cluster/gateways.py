@@ -19,6 +19,7 @@ import structlog
 from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.wire import (
     CANCEL,
@@ -33,7 +34,6 @@ from trimaran.cluster.network.wire import (
     BackupHoldRequest,
     BackupLogRequest,
     BackupSnapshotRequest,
-    Connection,
     ControlRequest,
     ControlResponse,
     DigestRequest,

@@ -12,18 +12,10 @@ from contextlib import suppress
 
 import msgspec
 
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.sockets import dial
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import (
-    HELLO,
-    HELLO_TIMEOUT_S,
-    REPORT,
-    VERSION,
-    Connection,
-    Hello,
-    hello_decoder,
-    report_decoder,
-)
+from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, REPORT, VERSION, Hello, hello_decoder, report_decoder
 from trimaran.storage.levels import LEVEL_MAX
 
 

@@ -32,8 +32,9 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
-from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS, Connection
+from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX

@@ -27,12 +27,12 @@ from trimaran.cluster.client.problems import (
 )
 from trimaran.cluster.client.status import NodeStatus, Status, member_status, read_status
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     AuditRequest,
     AuditResponse,
-    Connection,
     ControlRequest,
     ControlResponse,
     DigestRequest,

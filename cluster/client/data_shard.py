@@ -12,8 +12,9 @@ from trimaran.cluster.client.client import ClusterClient, Submit
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Link, Links
 from trimaran.cluster.client.status import STALE_S, NodeStatus, ShardStatus, member_status
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import Connection, MemberReport, Report
+from trimaran.cluster.network.wire import MemberReport, Report
 from trimaran.cluster.raft.names import node_of, shard_of
 
 CONNECT_S = 5.0

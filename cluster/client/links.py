@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, SILENCE_S
 from trimaran.cluster.network.sockets import dial, keep_dialling
 from trimaran.cluster.network.tls import Tls
@@ -26,7 +27,6 @@ from trimaran.cluster.network.wire import (
     REMOVED,
     REPORT,
     VERSION,
-    Connection,
     ControlResponse,
     Hello,
     MemberReport,

@@ -16,19 +16,10 @@ from functools import partial
 import msgspec
 import structlog
 
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.sockets import dial, keep_dialling
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import (
-    HELLO,
-    HELLO_TIMEOUT_S,
-    PING,
-    RAFT,
-    REFUSED,
-    REMOVED,
-    Connection,
-    Hello,
-    hello_decoder,
-)
+from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, RAFT, REFUSED, REMOVED, Hello, hello_decoder
 from trimaran.cluster.raft.messages import Message, encode_message
 from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
 from trimaran.cluster.runtime.process import forever

@@ -20,8 +20,9 @@ from typing import Any
 
 import structlog
 
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls, describe_error
-from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, Connection
+from trimaran.cluster.network.wire import HELLO_TIMEOUT_S
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.runtime.process import RateLimitedWarning, forever
 

@@ -13,9 +13,10 @@ import msgspec
 import structlog
 
 from trimaran.cluster.network.admission import LocalView, Refusal, refuse
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.sockets import REDIAL_S
-from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Connection, Hello
+from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Hello
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.identity import new_cluster_id

@@ -12,14 +12,9 @@ import pytest
 
 from tests.cluster.network.test_tls import shake_hands
 from trimaran.api.access.sealing import SealError, make
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import (
-    HEADER,
-    Connection,
-    MemberChangeRequest,
-    MemberChangeResponse,
-    control_response_decoder,
-)
+from trimaran.cluster.network.wire import HEADER, MemberChangeRequest, MemberChangeResponse, control_response_decoder
 from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.shard import ShardProcess
 from trimaran.cluster.shard_config import ShardConfig

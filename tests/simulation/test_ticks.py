@@ -11,8 +11,9 @@ from tests.simulation.plan import Plan
 from tests.simulation.run import run_plan
 from tests.simulation.test_simulation import quiet
 from trimaran.cluster.gateways import REPORT_S, SAME_REPORT_S
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import PING_S
-from trimaran.cluster.network.wire import PING, REPORT, Connection
+from trimaran.cluster.network.wire import PING, REPORT
 
 LINE = re.compile(r".* gateway +answers (\w+) \w+ after ([\d.]+) s")
 

@@ -17,6 +17,7 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import ProcessMetrics
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
     CANCEL,
     CANCEL_PAYLOAD,
@@ -24,7 +25,6 @@ from trimaran.cluster.network.wire import (
     OPERATIONS,
     AuditRequest,
     AuditResponse,
-    Connection,
     ControlResponse,
     DigestResponse,
     KeyUsageRequest,

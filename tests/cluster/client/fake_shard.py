@@ -10,6 +10,7 @@ import msgspec
 
 from tests.storage.harness import at_level
 from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     CONTROL_RESPONSE,
@@ -18,7 +19,6 @@ from trimaran.cluster.network.wire import (
     OUTCOMES,
     REPORT,
     VERSION,
-    Connection,
     ControlRequest,
     Hello,
     LocalReadResponse,

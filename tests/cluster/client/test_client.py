@@ -12,13 +12,8 @@ import pytest
 from tests.cluster.client.fake_shard import FakeShard, connected
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
-from trimaran.cluster.network.wire import (
-    OUTCOMES,
-    REPORT,
-    Connection,
-    MemberReport,
-    Report,
-)
+from trimaran.cluster.network.connection import Connection
+from trimaran.cluster.network.wire import OUTCOMES, REPORT, MemberReport, Report
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
 from trimaran.storage.operations.levels import FindIdempotencyKey

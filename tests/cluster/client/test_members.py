@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     CONTROL_RESPONSE,
@@ -20,7 +21,6 @@ from trimaran.cluster.network.wire import (
     REMOVED,
     REPORT,
     VERSION,
-    Connection,
     Hello,
     MemberChangeRequest,
     MemberChangeResponse,

@@ -20,7 +20,7 @@ from trimaran.cluster.client.merging import (
     MergePart,
 )
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.network.wire import Connection
+from trimaran.cluster.network.connection import Connection
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.checks import SPANS_MAX

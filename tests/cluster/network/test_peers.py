@@ -10,8 +10,9 @@ import msgspec
 import pytest
 
 from trimaran.cluster.network import peers
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import Peers
-from trimaran.cluster.network.wire import HELLO, PING, RAFT, REMOVED, VERSION, Connection, Hello, hello_decoder
+from trimaran.cluster.network.wire import HELLO, PING, RAFT, REMOVED, VERSION, Hello, hello_decoder
 from trimaran.cluster.raft.messages import Vote
 from trimaran.cluster.runtime.process import forever
 

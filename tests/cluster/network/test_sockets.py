@@ -19,9 +19,10 @@ from structlog.testing import capture_logs
 
 from tests.cluster.network.certs import Authority
 from trimaran.cluster.network import sockets
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX, ShardListener, dial
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import HELLO, PING, VERSION, Connection, Hello, frame, hello_decoder
+from trimaran.cluster.network.wire import HELLO, PING, VERSION, Hello, frame, hello_decoder
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
 PATIENCE_S = 10.0

@@ -27,7 +27,7 @@ from trimaran.cluster import metrics, shard
 from trimaran.cluster.client import client
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.network.wire import Connection
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.names import shard_of
