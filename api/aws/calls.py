@@ -194,6 +194,8 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     **dict.fromkeys(_ACCESS_KEY_REFUSALS, lambda _: common("AccessDeniedException", "Access denied.")),
     **dict.fromkeys(_NON_SQS_REFUSALS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
     refusals.DIFFERENT_SHARDS: lambda refusal: invalid(different_shards(refusal)),
+    refusals.MOVED: lambda _: common("ServiceUnavailableException", "The queue is moving to another shard."),
+    refusals.SHARD_MAP_CHANGED: lambda _: common("ServiceUnavailableException", "The shards are being changed."),
     refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
     STORE_FULL: lambda _: sqs("OverLimit", "The cluster is out of disk space. Receive and delete messages first."),
 }

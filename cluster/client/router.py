@@ -207,7 +207,8 @@ class ShardRouter(ClusterClient):
             reply = await self._route(remaining, block, round(1000 * (deadline_s - now_s)))
             if not _is_moved(reply.outcome):
                 return reply
-            deadline_s += time.monotonic() - now_s if remaining is not operation else 0.0
+            if remaining is not operation:  # the time that a long poll spends waiting for messages is no delay
+                deadline_s += time.monotonic() - now_s
 
     def _route(self, operation: Operation, block: bytes, timeout_ms: int) -> Awaitable[Reply[Any]]:
         if not self.data_shards:

@@ -77,8 +77,8 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
         ({"peers": "n1=127.0.0.1:7800,n1=127.0.0.1:7801"}, "'n1=127.0.0.1:7801' is given twice"),
         ({"peers": "127.0.0.1:7800"}, "is not NAME=HOST:PORT"),
         (
-            {"peers": ",".join(f"n{n}=127.0.0.1:{7800 + n}" for n in range(1, 10))},
-            "names 9 nodes, but a cluster",
+            {"peers": ",".join(f"n{n}=127.0.0.1:{7800 + n}" for n in range(1, 34))},
+            "names 33 nodes, but a cluster",
         ),
         (
             {"http": "127.0.0.1:7800", "raft": "127.0.0.1:7800"},

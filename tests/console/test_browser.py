@@ -58,6 +58,7 @@ async def faults(tab: Tab) -> list[object]:
     assert await tab.run("getComputedStyle(document.body).marginTop") == "0px", "the style is loaded"
     await tab.run("isFrozen = true; document.querySelectorAll('details').forEach((each) => (each.open = true))")
     await tab.run(AXE.read_text() + "; 0")
+    await tab.run("document.getAnimations().forEach(each => each.cancel())")  # a fading banner lacks contrast
     found: list[object] = []
     for theme, width, rules in (("light", 1280, "{}"), ("dark", 390, "{runOnly: ['color-contrast']}")):
         await tab.emulate(theme, width)

@@ -75,6 +75,9 @@ def ward(monkeypatch):
         ward.stop(ward.small)
         ward.do(DeleteQueue("old"))
         ward.fill_queue("new")
+        ward.run(0.2)
+        for lifecycle in ward.lifecycles.values():
+            lifecycle.store.request_checkpoint()  # stores time theirs by the real clock, which `run` does not advance
         ward.run_until(lambda: ward.replicas[ward.leader].engine.first_index > last_index + MESSAGES)
         yield ward
         ward.close()
