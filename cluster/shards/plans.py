@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import time
+from collections.abc import Sequence, Set
 from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network.sockets import REDIAL_S
+from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.balance import REPLICAS, Planner
 from trimaran.cluster.shards.errors import ChangeError
@@ -61,7 +64,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
     """Plan how to reach a goal, and change nothing. Raises `ChangeError` and `ClusterError`."""
     shard_map = await _idle_map(router)
     members = [node.name for node in router.status().nodes]
-    resources = await router.resources(timeout_ms=TIMEOUT_MS)
+    resources = await _node_resources(router, set(members) - {goal.leaving, *shard_map.drained})
     drained = (goal.leaving,) if goal.kind == "drain" else ()
     usable = [node for node in members if node not in (*shard_map.drained, *drained)]
     # Replicas can be moved while another shard is down, so that a second failure does not block the repair.
@@ -106,6 +109,16 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
     if any(task.kind == "split" and task.shard for task in planner.tasks):
         notes += [LINKS_NOTE, *await _quota_notes(router, shard_map, planner.shard_map, families)]
     return Plan(shard_map.version, effects, drained, notes)
+
+
+async def _node_resources(router: ShardRouter, expected: Set[str]) -> dict[str, ResourcesResponse]:
+    """Return the resources of the nodes that respond. One that has just started may not have been dialled yet."""
+    deadline_s = time.monotonic() + 2 * REDIAL_S[1]
+    while True:
+        resources = await router.resources(timeout_ms=TIMEOUT_MS)
+        if resources.keys() >= expected or time.monotonic() >= deadline_s:
+            return resources
+        await asyncio.sleep(REDIAL_S[0])
 
 
 def _balance(planner: Planner, shards: int) -> list[str]:
