@@ -128,7 +128,7 @@ def _balance(planner: Planner, shards: int) -> list[str]:
     planned = max(1, len(planner.shard_map.shards))
     if planned < wanted:
         return [
-            f"The nodes have room for {wanted} shards, but the queues form too few families for more than {planned}. "
+            f"The plan aims for {wanted} shards, but the queues form too few families for more than {planned}. "
             "Spread the work over several queues that are not used together, and balance again."
         ]
     if planned > wanted:

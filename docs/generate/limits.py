@@ -15,9 +15,9 @@ from trimaran.storage.settings import LIMITS
 _SECTIONS: dict[str, dict[str, int | str]] = {
     "Cluster": {
         "Nodes, including one that is joining as a replacement": MEMBERS_MAX,
-        "Queues": limits.QUEUES_MAX,
-        "Topics": limits.TOPICS_MAX,
-        "Schedules": limits.SCHEDULES_MAX,
+        "Queues, in each shard": limits.QUEUES_MAX,
+        "Topics, in each shard": limits.TOPICS_MAX,
+        "Schedules, in each shard": limits.SCHEDULES_MAX,
         "Registered producers and consumers": limits.REGISTRATIONS_MAX,
         "Access keys": limits.ACCESS_KEYS_MAX,
         "Name patterns of an access key": limits.ACCESS_PATTERNS_MAX,

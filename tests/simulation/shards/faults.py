@@ -90,7 +90,7 @@ def pause(world: World, victims: Victims, length_s: float) -> None:
 
 
 def wipe(world: World, victims: Victims, length_s: float) -> None:
-    """Delete the store of one new replica, whoever the victims are."""
+    """Delete the store of one new replica, in addition to the other faults."""
     for process in _find(world, "learner", victims[0]):
         crash(world, [process], min(length_s, 0.2))
         process.machine.disks[process.name].wipe()

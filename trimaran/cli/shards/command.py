@@ -227,8 +227,8 @@ def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAU
         say("Nothing to do: no change is in progress.")
     else:
         if current := change["current"]:
-            fate = "Finish, because it has taken effect" if current["phase"] == "decided" else "Undo"
-            say(printable(f"{fate}: {describe_task(current['task'])}"))
+            action = "Finish, because it has taken effect" if current["phase"] == "decided" else "Undo"
+            say(printable(f"{action}: {describe_task(current['task'])}"))
         for task in change["planned"]:
             say(printable(f"Drop: {describe_task(task)}"))
         if dry_run:
