@@ -172,6 +172,9 @@ class Peers:
         self._inbound[node] = connection
         if older is not None:
             older.close()
+            # As in `lost`. If the node has moved to another machine, the outbound connection leads nowhere.
+            if node in self._dialled:
+                self._dialled[node].close()
         self.heard(node)
         if node not in self._addresses and connection.peer is not None and connection.peer.address:
             self._unknown_members.add(node)

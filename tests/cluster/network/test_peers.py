@@ -11,7 +11,7 @@ import pytest
 
 from trimaran.cluster.network import peers
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.peers import Peers
+from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, Peers
 from trimaran.cluster.network.wire import HELLO, PING, RAFT, REMOVED, VERSION, Hello, hello_decoder
 from trimaran.cluster.raft.messages import Vote
 from trimaran.cluster.runtime.process import forever
@@ -170,6 +170,17 @@ async def test_unknown_member_is_dialled_while_it_stays_connected(mine: Mine, ot
     assert await mine.next() == "+n2"
     mine.peers.lost("n2", inbound)
     assert [await mine.next() for _ in range(2)] == ["-n2", "+n2"], "a member is dialled again"
+
+
+async def test_peer_that_connects_anew_is_dialled_anew(mine: Mine, other: Other) -> None:
+    """Its machine may have vanished without closing anything, and its pings from a new one would hide that."""
+    mine.peers.follow({"n2": (other.address,)})
+    assert await mine.next() == "+n2"
+    for _ in range(2):
+        mine.peers.accepted("n2", Connection(lambda connection, kind, payload: None, lambda connection: None))
+    async with asyncio.timeout(DISCONNECT_AFTER_S / 2):  # before silence alone would close it
+        assert await mine.next() == "-n2"
+    assert await mine.next() == "+n2"
 
 
 async def test_dialled_peer_must_pass_admission(mine: Mine, other: Other) -> None:
