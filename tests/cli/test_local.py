@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.processes.nodes import FIRST_PORT, PORTS, eventually
 from trimaran.cli.local_cluster import RAFT_PORT_OFFSET, SHARD_PORT_OFFSET, SHARD_PORTS
 from trimaran.cluster.runtime.process import python
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.processes
 
 def first_port(nodes: int) -> int:
     """Return the first of `nodes` consecutive free ports whose corresponding Raft and shard ports are also free."""
-    for port in range(20_000, 30_000, 10):
+    for port in range(FIRST_PORT, FIRST_PORT + PORTS - 400, 10):  # other workers have their own ranges
         offsets = [number + offset for number in range(nodes) for offset in (0, RAFT_PORT_OFFSET)]
         offsets += range(SHARD_PORT_OFFSET, SHARD_PORT_OFFSET + nodes * SHARD_PORTS)
         if all(is_free(port + offset) for offset in offsets):

@@ -62,8 +62,15 @@ async def test_rolling_restart_hands_over_data_shards_and_fails_no_request(clust
             sent[queue] += status == 201
             failures.extend([] if status == 201 else [(status, found)])
 
+    async def spread_leaders():
+        leaders = [each["leader"] for each in (await cluster.ok("n1", "GET", "/v1/cluster"))["shards"]]
+        return leaders if set(leaders) == set(cluster.nodes) else None
+
+    # Once they are spread, leaders stay until a node stops. The first to stop leads a data shard.
+    leaders = await eventually(spread_leaders, "each node leads one shard")
     senders = [asyncio.create_task(send(queue)) for queue in QUEUES]
-    for name, node in cluster.nodes.items():
+    for name in reversed(leaders):
+        node = cluster.nodes[name]
         serving.remove(name)
         code, output = await command(cluster.nodes[serving[0]], "cluster", "may-stop", name, "--wait", "1m")
         assert code == 0, output
@@ -78,7 +85,7 @@ async def test_rolling_restart_hands_over_data_shards_and_fails_no_request(clust
     assert {queue: (await cluster.counts("n1", queue))["ready"] for queue in QUEUES} == sent
     records = [json.loads(line) for node in cluster.nodes.values() for line in node.log.read_text().splitlines()]
     handed_over = {each["process"] for each in records if each["event"] == "handing over" and "stop" in each["cause"]}
-    assert handed_over > {"shard-0"}  # the spreading of leaders may move one of the data shards before its node stops
+    assert handed_over >= {"shard-0", "shard-2"}
     assert not [each for each in records if "killing it" in each["event"]]
 
     async def exported_once():
