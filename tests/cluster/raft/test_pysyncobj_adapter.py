@@ -44,13 +44,19 @@ def test_missing_pysyncobj_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> N
         import_again()
 
 
+def open_resources() -> set[object]:
+    """Return this process's threads, and its descriptors with their targets."""
+    descriptors = [f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd")]
+    return {*threading.enumerate(), *((each, os.path.realpath(each)) for each in descriptors if os.path.lexists(each))}
+
+
 def test_engine_opens_no_files_and_starts_no_threads() -> None:
     EngineHarness()
-    before = len(os.listdir("/proc/self/fd")), threading.active_count()
+    before = open_resources()
     harnesses = [EngineHarness() for _ in range(10)]
     for harness in harnesses:
         harness.tick()
-    assert (len(os.listdir("/proc/self/fd")), threading.active_count()) == before
+    assert open_resources() <= before  # earlier tests may release theirs at any time
 
 
 def compacted() -> MemoryStore:
