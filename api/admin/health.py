@@ -71,7 +71,9 @@ async def get_readiness(request: web.Request) -> web.Response:
     elif purpose == "rollout":
         troubles += [each.trouble for each in find_unready_replicas(router_of(request), status.node)]
     elif purpose == "startup" and not troubles:  # until shard 0 has caught up, the node may not know all its replicas
-        troubles += request.config_dict[STARTUP].troubles(find_unready_replicas(router_of(request), status.node))
+        troubles += request.config_dict[STARTUP].not_ready_reasons(
+            find_unready_replicas(router_of(request), status.node)
+        )
     if request.config_dict[DRAIN].begun.is_set():
         troubles.append("this node is stopping")
     health = HealthOut("not ready" if troubles else "ready")

@@ -1,4 +1,4 @@
-"""Grow a cluster from 3 to 6 and 9 nodes, and measure what its busiest node is spared.
+"""Grow a cluster from 3 to 6 and 9 nodes, and measure how the load of its busiest node falls.
 
     python -m benchmarks.scale
 

@@ -24,12 +24,12 @@ CONNECT_S = 5.0
 class _DataShardLinks(Links):
     """Connections to the replicas that the shard map lists. Any of them can vouch for the shard's quorum."""
 
-    _patient_until_s = inf
+    _grace_until_s = inf
 
     def start(self) -> None:
         """See `Links.start`."""
         self._addresses, self._links = {}, {}
-        self._patient_until_s = time.monotonic() + CONNECT_S
+        self._grace_until_s = time.monotonic() + CONNECT_S
         super().start()
 
     def follow(self, addresses: Mapping[str, str]) -> None:
@@ -44,7 +44,7 @@ class _DataShardLinks(Links):
     @property
     def is_isolated(self) -> bool:
         """See `Links.is_isolated`."""
-        return super().is_isolated and time.monotonic() > self._patient_until_s
+        return super().is_isolated and time.monotonic() > self._grace_until_s
 
     def refresh_quorum(self) -> None:
         """Record whether any replica that is still reporting is in contact with a majority."""
@@ -52,7 +52,7 @@ class _DataShardLinks(Links):
 
     def _on_report(self, name: str, report: Report) -> None:
         if report.serving:
-            self._patient_until_s = -inf
+            self._grace_until_s = -inf
         self.refresh_quorum()
         self._choose_leader()
         if self.leader is None or self.leader.name == name:

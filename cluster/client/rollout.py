@@ -10,7 +10,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.shard_problems import settled_replicas
 from trimaran.cluster.raft.names import node_of
 
-LEADERLESS_PATIENCE_S = 120.0
+LEADERLESS_TIMEOUT_S = 120.0
 """How long a starting node waits for a shard that has no leader. That covers the start of the shard's other nodes."""
 
 
@@ -49,13 +49,13 @@ class StartupGate:
         self._began_s: float | None = None
         self._is_open = False
 
-    def troubles(self, unready: list[UnreadyReplica]) -> list[str]:
+    def not_ready_reasons(self, unready: list[UnreadyReplica]) -> list[str]:
         """Return the reasons to keep waiting. Once there are none, there never are again."""
         if self._is_open:
             return []
         if self._began_s is None:
             self._began_s = self._monotonic()
-        is_patient = self._monotonic() - self._began_s < LEADERLESS_PATIENCE_S
-        troubles = [each.trouble for each in unready if each.has_leader or is_patient]
-        self._is_open = not troubles
-        return troubles
+        may_wait = self._monotonic() - self._began_s < LEADERLESS_TIMEOUT_S
+        reasons = [each.trouble for each in unready if each.has_leader or may_wait]
+        self._is_open = not reasons
+        return reasons

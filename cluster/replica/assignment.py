@@ -1,4 +1,4 @@
-"""Tells a shard process which replica it runs, with which peers, and keeps the node's layout file up to date."""
+"""Determines which replica a shard process runs and with which peers, and keeps the node's layout file up to date."""
 
 from __future__ import annotations
 

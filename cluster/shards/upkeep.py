@@ -93,7 +93,7 @@ class Upkeep:
                     if each.reachable and each.role == "voter" and each.trouble is None
                 ]
         if (directory := self._router.leader_report()) is not None:
-            leaders[0], candidates[0] = directory.node, []  # its node also runs the controller, so it is spared others
+            leaders[0], candidates[0] = directory.node, []  # this counts too: its node also runs the controller
         if (handover := choose_handover(leaders, candidates)) is not None:
             self._handover_s = time.monotonic()
             self._router.data_shards[handover[0]].request_handover(handover[1])

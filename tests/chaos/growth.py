@@ -90,7 +90,7 @@ class ShardedFleet(Fleet):
         ]
 
 
-class PatientFleet(ShardedFleet):
+class LongTimeoutFleet(ShardedFleet):
     """Nodes for a run without faults, in which a busy machine must not cause an election or a timeout."""
 
     request_timeout_s = 30.0
@@ -104,7 +104,7 @@ class GrowthRun(Run):
 
     def __init__(self, directory: Path, plan: Plan) -> None:
         super().__init__(directory, plan)
-        self.fleet_type = ShardedFleet if plan.kinds else PatientFleet
+        self.fleet_type = ShardedFleet if plan.kinds else LongTimeoutFleet
 
     def _check(self, history: History, *, drained: bool) -> Findings:
         found = super()._check(history, drained=drained)

@@ -20,7 +20,7 @@ from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.stuck import StuckWork
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import View, draw
-from trimaran.cluster.client.rollout import LEADERLESS_PATIENCE_S, StartupGate, UnreadyReplica
+from trimaran.cluster.client.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
 from trimaran.cluster.network.wire import ResyncRequest, ScrubReport, ScrubRequest
 from trimaran.node.gateway import _state
 from trimaran.storage.operations.queues import PutQueue
@@ -223,10 +223,10 @@ async def test_startup_check_waits_once_and_then_ignores_an_outage(sharded: Shar
 def test_startup_check_gives_up_only_on_a_shard_without_a_leader() -> None:
     times_s = [0.0]
     gate, lost, slow = StartupGate(lambda: times_s[-1]), UnreadyReplica("lost", False), UnreadyReplica("slow", True)
-    assert gate.troubles([lost, slow]) == ["lost", "slow"]
-    times_s.append(LEADERLESS_PATIENCE_S)
-    assert gate.troubles([lost, slow]) == ["slow"]
-    assert gate.troubles([lost]) == []
+    assert gate.not_ready_reasons([lost, slow]) == ["lost", "slow"]
+    times_s.append(LEADERLESS_TIMEOUT_S)
+    assert gate.not_ready_reasons([lost, slow]) == ["slow"]
+    assert gate.not_ready_reasons([lost]) == []
 
 
 async def test_digests_cover_the_nodes_own_replicas(sharded: Sharded) -> None:

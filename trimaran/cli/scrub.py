@@ -57,7 +57,7 @@ def scrub(
         print_json(response)
     else:
         _print_results(replicas)
-    found = {in_shard(shard, cause) for (shard, _), replica in replicas.items() for cause in _troubles(shard, replica)}
+    found = {in_shard(shard, cause) for (shard, _), replica in replicas.items() for cause in _problems(shard, replica)}
     found |= {f"shard {each['shard']} was not verified: {each['cause']}" for each in started.get("failures", ())}
     for cause in sorted(found):
         print_stderr(f"trimaran: {cause}")
@@ -75,7 +75,7 @@ def _print_results(replicas: _Replicas) -> None:
     print_table(("shard", "node", *counts)[first:], (row[first:] for row in rows), numbers=("shard", *counts))
 
 
-def _troubles(shard: int, replica: dict[str, Any]) -> Iterator[str]:
+def _problems(shard: int, replica: dict[str, Any]) -> Iterator[str]:
     scrub = replica["scrub"] or {}
     for name, cause in scrub.get("ailing", {}).items():
         yield f"{node_of(name)} is damaged: {cause}"

@@ -172,7 +172,7 @@ async def test_unknown_member_is_dialled_while_it_stays_connected(mine: Mine, ot
     assert [await mine.next() for _ in range(2)] == ["-n2", "+n2"], "a member is dialled again"
 
 
-async def test_peer_that_connects_anew_is_dialled_anew(mine: Mine, other: Other) -> None:
+async def test_peer_that_reconnects_is_dialled_again(mine: Mine, other: Other) -> None:
     """Its machine may have vanished without closing anything, and its pings from a new one would hide that."""
     mine.peers.follow({"n2": (other.address,)})
     assert await mine.next() == "+n2"

@@ -31,7 +31,7 @@ ENDS = "a change finishes or is cancelled"
 SUCCEEDS = "a change without faults succeeds"
 SETTLES = "the shards match the map"
 SERVED = "all names are served"
-PATIENCE_S = 30.0
+TIMEOUT_AFTER_FAULTS_S = 30.0
 """How long the cluster may take for each of those, after the faults have ended."""
 
 
@@ -104,7 +104,7 @@ class Run:
         """Wait until `find_problem` finds none."""
         began_s = self.world.now_s
         while problem := find_problem():
-            if self.world.now_s > max(began_s, self._calm_s) + PATIENCE_S:
+            if self.world.now_s > max(began_s, self._calm_s) + TIMEOUT_AFTER_FAULTS_S:
                 self._oracle.violate(check, str(problem))
             await self.world.outside.rest(0.05)
 
