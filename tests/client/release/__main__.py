@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
+from trimaran import __version__
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-LAST = HERE / "last.pyz"
 CLIENT = ("trimaran/__init__.py", "trimaran/client/**/*.py", "trimaran/tasks/**/*.py")
 
 
@@ -21,4 +22,6 @@ def freeze(archive: Path) -> Path:
 
 
 if __name__ == "__main__":
-    freeze(LAST)
+    if (target := HERE / f"{__version__}.pyz").exists():
+        raise SystemExit(f"The client of release {__version__} is already frozen. Set the new `__version__` first.")
+    freeze(target)

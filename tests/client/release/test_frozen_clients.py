@@ -1,6 +1,6 @@
-"""The client of the last release works with this server. Until the first release it is an earlier state of the client.
+"""The frozen client of every release works with this server. That of 0.1.0 is a state from shortly before the release.
 
-When this fails, mend the server: the archive is frozen anew only at a release.
+When this fails, fix the server: an archive never changes.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.client.release.__main__ import LAST, freeze
+import pytest
+
+from tests.client.release.__main__ import HERE, freeze
 from trimaran.testing import node
 
 
@@ -21,8 +23,9 @@ def tell_story(archive: Path) -> None:
     assert Path(said.strip()).is_relative_to(archive), "it was the frozen client, and not the installed one"
 
 
-def test_the_client_of_the_last_release_works_with_this_server() -> None:
-    tell_story(LAST)
+@pytest.mark.parametrize("archive", sorted(HERE.glob("*.pyz")), ids=lambda archive: archive.stem)
+def test_frozen_client_works_with_this_server(archive: Path) -> None:
+    tell_story(archive)
 
 
 def test_this_client_can_be_frozen_for_the_next(tmp_path: Path) -> None:
