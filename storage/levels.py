@@ -5,7 +5,8 @@ implements every level from `LEVEL_MIN` to its own `LEVEL_MAX`. At a given level
 the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains how to change a rule or a record.
 
     7   the rules of release 0.1.0; the state has no level record
-    8   the level record; agreement on one state after a migration from store format 2; deduplication and idempotency
+    8   release 0.2.0
+        the level record; agreement on one state after a migration from store format 2; deduplication and idempotency
         records of that format are recognised; the queue setting `sqs` may have more than 50 members;
         the access-key roles `monitor` and `viewer`;
         timers take turns by queue
@@ -21,6 +22,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         conditional changes of a topic's labels
         the queue setting `paused`; records of backups, and the pause after a restore (`storage.rules.backup`)
         links between names, and shards (`storage.rules.shards`)
+    9   not released yet
 """
 
 from __future__ import annotations
@@ -31,10 +33,10 @@ from trimaran.storage.base.protocols import State
 LEVEL_MIN = 7
 """The oldest level. Its number is that of the wire protocol of release 0.1.0."""
 
-LEVEL_MAX = 8
+LEVEL_MAX = 9
 """The highest level that this release implements."""
 
-RELEASED_LEVEL = 7
+RELEASED_LEVEL = 8
 """The highest level that has been released. Levels up to this one never change; a higher one may until its release."""
 
 
