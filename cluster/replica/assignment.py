@@ -11,10 +11,11 @@ from pathlib import Path
 import structlog
 
 from trimaran.cluster.raft.names import change_of, shard_of
-from trimaran.cluster.replica.founding import is_fence_of, prepare_store
+from trimaran.cluster.replica.founding import is_copy, is_fence_of, prepare_store
 from trimaran.cluster.replica.layout import FILE, Layout, read_layout, write_layout
+from trimaran.cluster.replica.outdated_layout import predates_founding
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.side_files import remove_side_files
+from trimaran.cluster.replica.side_files import read_members, remove_side_files
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.disk_store import DiskStore
@@ -31,7 +32,7 @@ class Assignment:
     """A replica's place in the cluster. It changes once in a process's life, when a copy becomes a new shard."""
 
     def __init__(self, config: ShardConfig) -> None:
-        """Raises `UnusableError` if the layout does not list the replica."""
+        """Raises `UnusableError` if the layout does not list the replica, or is older than its shard."""
         self.name, self._directory = config.replica or config.node, Path(config.directory)
         self._data = self._directory.parent
         self._layout = read_layout(self._data)
@@ -42,8 +43,16 @@ class Assignment:
             port = self._layout.shard_map.replicas.get(self.name)
             if port is None or config.node not in self._layout.nodes:
                 raise UnusableError(f"{self._data / FILE} does not list the replica {self.name}")
+            if predates_founding(self._layout, self.name, read_members(self._directory)):
+                raise self._outdated_layout_error()
             self.listen = f"{config.listen.rpartition(':')[0]}:{port}"
             self._adopt(self._layout)
+
+    def _outdated_layout_error(self) -> UnusableError:
+        return UnusableError(
+            f"{self._data / FILE} is older than the store of {self.name}: the replica starts once this node's replica "
+            "of shard 0 has caught up"
+        )
 
     def _adopt(self, layout: Layout) -> None:
         self._layout, self.cluster, self.shard = layout, layout.cluster, layout.followed_shard(self.name)
@@ -77,12 +86,17 @@ class Assignment:
         return prepare_store(store, self.name, self.cluster, self._layout.shard_map)
 
     def open_store(self, open_directory: Callable[[], DiskStore]) -> DiskStore:
-        """Open the store. That of a data shard is prepared for its role (`cluster.replica.founding`)."""
+        """Open the store. That of a data shard is prepared for its role (`cluster.replica.founding`).
+
+        Raises `UnusableError` if the layout would make a founded store follow the parent shard again.
+        """
         store = open_directory()
         if not shard_of(self.name):
             return store
         try:
             if self.prepare(store):
+                if self.is_copy and not is_copy(store):
+                    raise self._outdated_layout_error()
                 return store
         except BaseException:
             store.close()

@@ -11,6 +11,8 @@ replicas never talk to the parent again, because their hello names another shard
 
 An empty store starts as lost (`cluster.raft.trust`). A data shard is only ever founded by a split, so replicas that
 have all lost their disks wait for an operator instead of starting an empty shard.
+
+Only an empty store becomes a copy, and only a copy is ever deleted here. So no map can cost a founded store its data.
 """
 
 from __future__ import annotations
@@ -19,9 +21,10 @@ from collections.abc import Callable, Mapping
 
 from trimaran.cluster.raft.enrollment import ADOPTED_META, REMOVED_META, stored_data_id
 from trimaran.cluster.raft.journal import Journal
-from trimaran.cluster.raft.membership import Membership, encode_membership
+from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_initialized, mark_lost
+from trimaran.cluster.replica.outdated_layout import is_own
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry, encode_entry, encode_item
 from trimaran.storage.operations.shards.operations import EndSplit, Fence
@@ -51,16 +54,32 @@ def prepare_store(store: Store, name: str, cluster: str, shard_map: ShardMap) ->
     Return False if the store is a copy of the parent that the new shard cannot use. It must then be deleted.
     """
     is_founded = shard_of(name) in shard_map.shards
-    if is_founded and store.meta(_COPY_META):
-        return _found(store, name, cluster, shard_map)
+    if is_founded and is_copy(store):
+        return _found(store, name, cluster, shard_map) or _unmark_if_founded(store, name)
     store.begin()
     if store.meta(ADOPTED_META) is None:
         store.set_meta(ADOPTED_META, cluster.encode())
         mark_lost(store)
-    if not is_founded:
-        store.set_meta(_COPY_META, b"1")
+        if not is_founded:
+            store.set_meta(_COPY_META, b"1")
     store.commit(store.committed_index)
     return True
+
+
+def _unmark_if_founded(store: Store, name: str) -> bool:
+    """Keep a founded store that is marked as a copy, as release 0.2.0 leaves it after starting with an outdated map."""
+    journal = Journal(store, _CACHE_BYTES)
+    if not is_own(Memberships(store, journal, journal.applied_index, configured([])).latest, name):
+        return False
+    store.begin()
+    _end_copying(store)
+    store.commit(store.committed_index)
+    return True
+
+
+def _end_copying(store: Store) -> None:
+    store.set_meta(REMOVED_META, b"")  # the parent may have removed its learners already
+    store.set_meta(_COPY_META, b"")
 
 
 def _found(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
@@ -79,8 +98,7 @@ def _found(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
     journal.append(founding.index + 2, term, encode_entry(0, [encode_item(0, 0, end)]))
     journal.set_hard_state(max(term, journal.hard_state()[0]), None)
     mark_initialized(store)
-    store.set_meta(REMOVED_META, b"")  # the parent may have removed its learners already
-    store.set_meta(_COPY_META, b"")
+    _end_copying(store)
     store.commit(founding.index)
     return True
 

@@ -2,7 +2,7 @@
 
 A node's replica of shard 0 copies the layout into `shards.json`. From that file the supervisor learns which other
 replicas to run, and those learn their peers. They can therefore start without a leader in shard 0. The file may be
-outdated, but its version never decreases.
+outdated. Its version decreases only if it is lost (`cluster.replica.outdated_layout`).
 """
 
 from __future__ import annotations
@@ -47,9 +47,10 @@ class Layout(msgspec.Struct, frozen=True):
         return shard if shard in self.shard_map.shards or change is None else change.task.shard
 
     def is_retired(self, replica: str) -> bool:
-        """Whether a replica will never be needed again.
+        """Whether this map's history will never need a replica again.
 
-        An outdated map cannot get this wrong: a replica is listed from the start of its change until it is retired.
+        An outdated map cannot get this wrong: a replica is listed from the start of its change until it is retired. A
+        map of another history can, so ask `outdated_layout.reason_to_keep` before deleting the replica.
         """
         return change_of(replica) <= self.shard_map.changes and replica not in self.shard_map.replicas
 

@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 import structlog
 
+from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.replica.layout import FILE, directory_of, read_layout, socket_name, stored_replicas
+from trimaran.cluster.replica.layout import FILE, Layout, directory_of, read_layout, socket_name, stored_replicas
+from trimaran.cluster.replica.outdated_layout import predates_founding, reason_to_keep
+from trimaran.cluster.replica.side_files import read_members
 from trimaran.cluster.runtime.process import worker
 from trimaran.cluster.runtime.supervisor import Child
 from trimaran.cluster.shard_config import ShardConfig
@@ -28,6 +32,7 @@ class DataReplicas:
         self._file_id: tuple[int, int] | None = None
         self._wanted: list[Child] = []
         self._retired: list[str] = []
+        self._layout = Layout()
 
     def wanted(self) -> list[Child]:
         """Return a process for each replica that the layout places on this node."""
@@ -39,10 +44,27 @@ class DataReplicas:
             layout, node = read_layout(self._data), self._template.node
             # A node that is catching up may have the map before the membership that added it.
             if node in layout.nodes:
-                self._file_id = found.st_ino, found.st_mtime_ns
-                self._wanted = [self._child(name) for name in layout.replicas_on(node)]
+                self._file_id, self._layout = (found.st_ino, found.st_mtime_ns), layout
+                self._wanted = [self._child(name) for name in layout.replicas_on(node) if self._may_start(name)]
                 self._retired = [name for name in stored_replicas(self._data, node) if layout.is_retired(name)]
         return self._wanted
+
+    def _recorded(self, name: str) -> Membership | None:
+        """Return the membership that a replica has recorded. Raises `OSError`."""
+        return read_members(directory_of(self._data, name))
+
+    def _may_start(self, name: str) -> bool:
+        with suppress(OSError):  # the replica reports a failed disk
+            if predates_founding(self._layout, name, self._recorded(name)):
+                _log.warning(f"{FILE} is older than a replica, which waits until shard 0 has caught up", replica=name)
+                return False
+        return True
+
+    def _reason_to_keep(self, name: str) -> str | None:
+        try:
+            return reason_to_keep(self._layout, name, self._recorded(name))
+        except OSError as error:
+            return f"its membership cannot be read: {error.strerror}"
 
     def _child(self, name: str) -> Child:
         directory = directory_of(self._data, name)
@@ -56,11 +78,22 @@ class DataReplicas:
         return Child(directory.name, worker("trimaran.cluster.shard", msgspec.json.encode(config).decode()))
 
     async def clean_up(self, running: Collection[str]) -> None:
-        """Delete the directories of retired replicas whose processes have stopped."""
+        """Delete the directories of retired replicas whose processes have stopped, unless one may be a last copy."""
         for name in list(self._retired):
             directory = directory_of(self._data, name)
             if directory.name not in running:
                 self._retired.remove(name)
-                _log.info("deleting a retired replica", replica=name, directory=str(directory))
-                await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-                (self._data / "shard-0" / socket_name(name)).unlink(missing_ok=True)
+                await self._delete(name, directory)
+
+    async def _delete(self, name: str, directory: Path) -> None:
+        if (cause := self._reason_to_keep(name)) is not None:
+            _log.error(
+                "keeping a replica that the shard map does not list: it may hold messages that no other replica has",
+                directory=str(directory),
+                cause=cause,
+                remedy="check that all queues are served and complete, and only then move the directory away",
+            )
+            return
+        _log.info("deleting a retired replica", replica=name, directory=str(directory))
+        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+        (self._data / "shard-0" / socket_name(name)).unlink(missing_ok=True)

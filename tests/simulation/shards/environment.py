@@ -107,6 +107,7 @@ def _files(world: World) -> Patches:
         assignment: {
             "read_layout": lambda data: world.present.machine.layout,
             "write_layout": write_layout,
+            "read_members": partial(call_disk, "read_members"),
             "remove_side_files": lambda directory: None,
             "shutil": SimpleNamespace(rmtree=lambda directory: disk().wipe()),
         },

@@ -97,8 +97,12 @@ class Run:
         await world.outside.rest(0.3)
         for position in range(len(world.plan.changes)):
             await self._change(position)
+        await self._after_changes()
         clients.is_draining = True
         await self._expect(SERVED, self._find_backlog)
+
+    async def _after_changes(self) -> None:
+        """Hook for a subclass that does more while the clients are still working."""
 
     async def _expect(self, check: str, find_problem: Callable[[], object]) -> None:
         """Wait until `find_problem` finds none."""
@@ -166,18 +170,18 @@ class Run:
 
     def _find_unsettled(self) -> str | None:
         """Return how the nodes differ from the map, or None if they have exactly its replicas, with their own names."""
-        world, shard_map = self.world, self._oracle.shard_map
+        world, shard_map, nodes = self.world, self._oracle.shard_map, tuple(self.world.nodes)
         if world.now_s < self._calm_s:
             return "faults are in progress"
-        stored, wanted = {name for node in world.nodes.values() for name in node.disks}, {*NODES, *shard_map.replicas}
+        stored, wanted = {name for node in world.nodes.values() for name in node.disks}, {*nodes, *shard_map.replicas}
         if stored != wanted:
             return f"the nodes store {sorted(stored)}, not {sorted(wanted)}"
-        groups = {0: NODES} | {number: tuple(each.replicas) for number, each in shard_map.shards.items()}
+        groups = {0: nodes} | {number: tuple(each.replicas) for number, each in shard_map.shards.items()}
         for shard, names in groups.items():
             for name in names:
                 if problem := self._find_replica_problem(shard, name, names):
                     return f"{name} {problem}"
-        for name in NODES:
+        for name in nodes:
             gateway = world.processes.get(f"{name} gateway")
             if gateway is None or gateway.router is None or gateway.router.shard_map != shard_map:
                 return f"the gateway of {name} lacks the map"

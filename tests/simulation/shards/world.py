@@ -21,9 +21,11 @@ from tests.simulation.shards.plan import NODES, Plan
 from tests.simulation.shards.steps import Steps
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import initial_identity
 from trimaran.cluster.replica.layout import Layout, socket_name
+from trimaran.cluster.replica.outdated_layout import predates_founding, reason_to_keep
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.runtime import supervisor
 from trimaran.cluster.runtime.process import exit_on_unhandled_error, forever
@@ -63,13 +65,19 @@ class NodeProcess(Process):
 class Node:
     """A machine. Its clocks, its layout file and the disks of its replicas outlive its processes."""
 
-    def __init__(self, name: str, network: Network, rng: random.Random) -> None:
+    def __init__(self, name: str, network: Network, rng: random.Random, peers: dict[str, str] = PEERS) -> None:
         self.name, self.network = name, network
+        self.identity, self.peers = initial_identity(name, peers), peers
         self.boot_s, self.pace, self.skew_s = rng.uniform(10.0, 1e6), rng.uniform(0.9999, 1.0001), 0.0
+        self.shard_ports = list(range(7001, 7009))
         self.layout = Layout()
         self.disks: dict[str, Disk] = {}
         self.has_crashed = False
         """Whether its gateway or its replica of shard 0 has crashed during the current change."""
+
+    def recorded(self, replica: str) -> Membership | None:
+        """Return the membership that a replica has recorded next to its store."""
+        return self.disks[replica].read_members() if replica in self.disks else None
 
 
 class World:
@@ -120,7 +128,8 @@ class World:
         if self.down_until_s.get(node.name, 0.0) > self.now_s:
             return
         layout, gateway = node.layout, f"{node.name} gateway"
-        wanted = [node.name, *(layout.replicas_on(node.name) if node.name in layout.nodes else ())]
+        listed = layout.replicas_on(node.name) if node.name in layout.nodes else ()
+        wanted = [node.name, *(name for name in listed if not predates_founding(layout, name, node.recorded(name)))]
         for name in (*wanted, gateway):
             if name not in self.processes and self.down_until_s.get(name, 0.0) <= self.now_s:
                 if name == gateway:
@@ -130,7 +139,7 @@ class World:
                     process.dispatch(self._run_replica, process)
         for name in [name for name in node.disks if name not in wanted]:
             if (running := self.processes.get(name)) is None:
-                if layout.is_retired(name):
+                if layout.is_retired(name) and reason_to_keep(layout, name, node.recorded(name)) is None:
                     del node.disks[name]
             elif not running.is_stopping and signal.SIGTERM in running.signals:
                 running.is_stopping = True
@@ -141,7 +150,7 @@ class World:
         if name not in node.disks:
             node.disks[name] = Disk(random.Random(self.rng.random()), COMMIT_S, SNAPSHOT_S)
             node.disks[name].save_chance = self.plan.checkpoint_chance
-        shard = process.shard = ShardProcess(_config(name))
+        shard = process.shard = ShardProcess(_config(node, name))
 
         def on_done(task: asyncio.Task[None]) -> None:
             error = task.exception()
@@ -157,7 +166,7 @@ class World:
 
         async def run() -> None:
             exit_on_unhandled_error(asyncio.get_running_loop())
-            router = router_type(node.name, f"unix:{_config(node.name).socket}")
+            router = router_type(node.name, f"unix:{_config(node, node.name).socket}")
             await router.start()
             process.router = router
             await asyncio.wait([forever(Controller(router).run()), forever(Upkeep(router).run())])
@@ -238,18 +247,18 @@ def _settle(response: asyncio.Future[Any], result: object, error: Exception | No
         response.set_exception(error)
 
 
-def _config(replica: str) -> ShardConfig:
-    node, shard = node_of(replica), shard_of(replica)
+def _config(machine: Node, replica: str) -> ShardConfig:
+    node, shard = machine.name, shard_of(replica)
     return ShardConfig(
         parent=0,
         node=node,
-        cluster=initial_identity(node, PEERS).cluster,
+        cluster=machine.identity.cluster,
         shard=shard,
         directory=f"/simulated/{node}/{replica}",
         socket=f"/simulated/{node}/{socket_name(replica) if shard else 'socket'}",
-        listen=PEERS[node],
-        peers=PEERS,
-        founders=sorted(PEERS),
+        listen=machine.peers[node],
+        peers=machine.peers,
+        founders=machine.identity.members,
         store_bytes_max=1 << 30,
         disk_reserve_bytes=1 << 20,
         scrub_interval_ms=0,
@@ -260,5 +269,5 @@ def _config(replica: str) -> ShardConfig:
         log_format="",
         log_level="",
         replica=replica if shard else "",
-        shard_ports=list(range(7001, 7009)),
+        shard_ports=machine.shard_ports,
     )

@@ -1,0 +1,165 @@
+"""No layout, however old and from whichever history, deletes the last copy of a data shard."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+from structlog.testing import capture_logs
+
+from trimaran.cluster.raft.enrollment import REMOVED_META, stored_data_id
+from trimaran.cluster.raft.journal import Journal
+from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.replica.assignment import Assignment
+from trimaran.cluster.replica.founding import is_copy, prepare_store
+from trimaran.cluster.replica.identity import claim_directory
+from trimaran.cluster.replica.layout import Layout, directory_of, write_layout
+from trimaran.cluster.replica.side_files import write_members
+from trimaran.cluster.shard_config import ShardConfig
+from trimaran.cluster.shards import tasks
+from trimaran.node.config import load
+from trimaran.node.replicas import DataReplicas
+from trimaran.node.serve import _shard_config
+from trimaran.storage.base.disk import UnusableError
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.records.shards import DataShard, Founding, ShardMap, Task
+
+NAME, CLUSTER = "n1.1.1", "cluster"
+FOUNDERS = {NAME: "a:7801", "n2.1.1": "b:7801"}
+FOUNDING = Founding(1, 1, 1, {NAME: "07"}, FOUNDERS)
+COPYING = tasks.begun(ShardMap(planned=(Task("split", 0, 1, ("*",), ("n1", "n2")),)), dict.fromkeys(FOUNDERS, 7801))
+CANCELLED = tasks.cancelled(COPYING, "why")
+DECIDED = tasks.decided(COPYING, FOUNDING)
+OWN, PARENT = Membership(CLUSTER, FOUNDERS), Membership(CLUSTER, {"n1": "a:7800"}, FOUNDERS)
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> ShardConfig:
+    """The configuration of shard 0, on a node that has a directory for the replica `NAME`."""
+    node = load({"node": "n1", "data": str(tmp_path)})
+    directory_of(tmp_path, NAME).mkdir()
+    return _shard_config(node, claim_directory(node.data, node.node, node.members), True)
+
+
+def place(data: Path, shard_map: ShardMap) -> None:
+    write_layout(data, Layout(CLUSTER, {"n1": "a:7800", "n2": "b:7800"}, shard_map))
+
+
+def assignment(config: ShardConfig, data: Path) -> Assignment:
+    return Assignment(replace(config, shard=1, replica=NAME, directory=str(directory_of(data, NAME))))
+
+
+def set_meta(store: MemoryStore, name: str, value: bytes) -> None:
+    store.begin()
+    Journal(store, 0)
+    store.set_meta(name, value)
+    store.commit(store.committed_index)
+
+
+def founded_store() -> MemoryStore:
+    store = MemoryStore()
+    assert prepare_store(store, NAME, CLUSTER, COPYING)
+    assert is_copy(store)
+    set_meta(store, "data", b"\x07")
+    assert prepare_store(store, NAME, CLUSTER, DECIDED)
+    return store
+
+
+def replacement_store() -> MemoryStore:
+    store = MemoryStore()
+    assert prepare_store(store, NAME, CLUSTER, DECIDED)
+    return store
+
+
+@pytest.mark.parametrize("old", [COPYING, CANCELLED], ids=["copying", "cancelled"])
+@pytest.mark.parametrize("create", [founded_store, replacement_store])
+def test_store_of_a_founded_shard_never_becomes_a_copy_again(create: Callable[[], MemoryStore], old: ShardMap) -> None:
+    store = create()
+    before = store.last_index, stored_data_id(store)
+    for shard_map in (old, DECIDED):
+        assert prepare_store(store, NAME, CLUSTER, shard_map)
+        assert not is_copy(store)
+    assert (store.last_index, stored_data_id(store)) == before
+
+
+def test_founded_store_that_an_earlier_release_marked_as_a_removed_copy_is_kept() -> None:
+    store = founded_store()
+    set_meta(store, "copy", b"1")
+    set_meta(store, REMOVED_META, b"1")
+    assert prepare_store(store, NAME, CLUSTER, DECIDED)
+    assert (is_copy(store), bool(store.meta(REMOVED_META)), store.last_index) == (False, False, 3)
+
+
+def test_copy_that_the_decision_did_not_count_on_is_still_given_up() -> None:
+    store = MemoryStore()
+    prepare_store(store, NAME, CLUSTER, COPYING)
+    set_meta(store, "data", b"\x08")
+    assert not prepare_store(store, NAME, CLUSTER, DECIDED)
+
+
+def test_founded_replica_does_not_follow_its_parent_again(config: ShardConfig, tmp_path: Path) -> None:
+    place(tmp_path, COPYING)
+    with pytest.raises(UnusableError, match=r"shards\.json is older than the store of n1\.1\.1"):
+        assignment(config, tmp_path).open_store(founded_store)
+    write_members(directory_of(tmp_path, NAME), OWN)
+    with pytest.raises(UnusableError, match="is older than the store"):
+        assignment(config, tmp_path)  # also if the store is too damaged to open
+
+
+@pytest.mark.parametrize(("recorded", "is_started"), [(OWN, False), (PARENT, True)], ids=["founded", "copy"])
+def test_founded_replica_is_started_once_the_layout_has_its_shard(
+    config: ShardConfig, tmp_path: Path, recorded: Membership, is_started: bool
+) -> None:
+    replicas = DataReplicas(tmp_path, config)
+    write_members(directory_of(tmp_path, NAME), recorded)
+    place(tmp_path, COPYING)
+    assert len(replicas.wanted()) == is_started
+    place(tmp_path, DECIDED)
+    assert len(replicas.wanted()) == 1
+
+
+def with_shard(*names: str, founding: Founding | None = FOUNDING) -> ShardMap:
+    return ShardMap(shards={1: DataShard(dict.fromkeys(names, 7801), founding)}, changes=9)
+
+
+OTHER_SPLIT = Founding(2, 1, 1, {}, {"n2.1.2": "b:7801"})
+WITHOUT_N2 = Membership(CLUSTER, {NAME: "a:7801"}, {}, ("n2.1.1",))
+
+
+@pytest.mark.parametrize(
+    ("shard_map", "recorded", "cause"),
+    [
+        pytest.param(with_shard("n2.1.1", "n3.1.2"), OWN, None, id="moved away"),
+        pytest.param(with_shard("n3.1.2", "n4.1.3"), OWN, None, id="all replicas moved while the node was down"),
+        pytest.param(with_shard("n3.1.2"), WITHOUT_N2, None, id="moved after another"),
+        pytest.param(with_shard("n2.1.1", founding=None), OWN, None, id="moved away after a restore"),
+        pytest.param(tasks.finished(CANCELLED), PARENT, None, id="cancelled copy"),
+        pytest.param(tasks.finished(CANCELLED), OWN, "has no shard 1", id="decision lost"),
+        pytest.param(with_shard("n2.1.2", founding=OTHER_SPLIT), OWN, "another split", id="shard number reused"),
+        pytest.param(with_shard("n2.1.1"), WITHOUT_N2, "still lists n2.1.1", id="move lost"),
+        pytest.param(with_shard("n2.1.1"), replace(OWN, cluster="old"), "another cluster", id="other cluster"),
+    ],
+)
+async def test_retired_replica_is_deleted_only_if_the_map_has_the_same_shard(
+    config: ShardConfig, tmp_path: Path, shard_map: ShardMap, recorded: Membership, cause: str | None
+) -> None:
+    replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
+    write_members(directory, recorded)
+    place(tmp_path, shard_map)
+    with capture_logs() as logs:
+        for _ in range(2):
+            assert replicas.wanted() == []
+            await replicas.clean_up(())
+    assert directory.exists() == (cause is not None)
+    assert [cause in line["cause"] for line in logs if line["log_level"] == "error"] == ([True] if cause else [])
+
+
+async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: ShardConfig, tmp_path: Path) -> None:
+    replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
+    (directory / "members.json").mkdir()
+    place(tmp_path, tasks.finished(CANCELLED))
+    replicas.wanted()
+    await replicas.clean_up(())
+    assert directory.exists()
