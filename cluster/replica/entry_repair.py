@@ -101,7 +101,11 @@ class EntryRepairer:
             self._waiting.popleft()
             self._batch.append(hole)
         self._untried = sorted(self._connected)
-        self._apply_patches([Patch(hole.entry, hole.fingerprint, []) for hole in self._batch if not hole.ranges])
+        self._apply_patches([patch for hole in self._batch if (patch := self._own_patch(hole)) is not None])
+
+    def _own_patch(self, hole: DamagedEntry) -> Patch | None:
+        """Return a patch if no peer is needed: the entry is dead, or its live bytes pass their checksums now."""
+        return self._holes.read_patch(hole) if hole.ranges else Patch(hole.entry, hole.fingerprint, [])
 
     def _apply_patches(self, patches: list[Patch]) -> None:
         if patches and (repaired := self._holes.apply_patches(patches)):

@@ -57,6 +57,9 @@ CHECKSUM_RETRY_WINDOW_S = 60.0
 RESYNC_BACKOFF_S = 60.0
 """Minimum time between two state resyncs. If damage remains after one, it probably needs a different repair."""
 
+OBSOLETE_CAUSE = "the newly compacted file does not match its checksums when read back"
+"""Releases up to 0.2.0 record this as damage to the state, although the file is discarded and the store is intact."""
+
 _log = structlog.get_logger()
 
 
@@ -131,6 +134,8 @@ class Lifecycle:
         except DamageError as error:
             self._close()
             return self._create_stub(error)
+        if self._record is not None and self._record.cause == OBSOLETE_CAUSE:
+            self._remove_record()
         if (damage := store.damage) is not None:
             self._record_damage(str(damage), damage.entries)
             unapplied = [index for index in damage.entries if index > store.checkpoint_index]

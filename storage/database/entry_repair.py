@@ -17,7 +17,13 @@ from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.log.body_export import PartialEntry
-from trimaran.storage.log.format import IndexRange, decode_fingerprint, encode_fingerprint, fingerprint_of
+from trimaran.storage.log.format import (
+    IndexRange,
+    decode_fingerprint,
+    encode_fingerprint,
+    fingerprint_of,
+    pad_empty_fragments,
+)
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.segment import UNKNOWN
 
@@ -86,7 +92,7 @@ class LogEntryRepair:
                 return Patch(
                     damaged_entry.entry,
                     damaged_entry.fingerprint,
-                    self._log.checked(damaged_entry.entry, damaged_entry.ranges),
+                    pad_empty_fragments(self._log.checked(damaged_entry.entry, damaged_entry.ranges)),
                 )
         return None
 

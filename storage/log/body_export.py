@@ -13,7 +13,7 @@ import msgspec
 from trimaran.storage.base.background import Pause, in_steps
 from trimaran.storage.base.protocols import BodyBatch, DamageError
 from trimaran.storage.log.file_index import FileIndex, LogFile
-from trimaran.storage.log.format import Fingerprint, Fragment
+from trimaran.storage.log.format import Fingerprint, Fragment, pad_empty_fragments
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.segment import LogSegment
 
@@ -80,7 +80,8 @@ class BodyExport:
     def _needed(self, first: int, end: int, file: LogFile) -> Iterator[PartialEntry]:
         recent = min(max(first, self._first_index), end) if isinstance(file, LogSegment) else end
         for index, ranges in self._live.ranges(first, recent):
-            yield PartialEntry(index, *file.checked(index, ranges))
+            fingerprint, fragments = file.checked(index, ranges)
+            yield PartialEntry(index, fingerprint, pad_empty_fragments(fragments))
         for index in range(recent, end):
             assert isinstance(file, LogSegment)
             fingerprint, payload = file.entry(index)

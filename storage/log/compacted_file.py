@@ -35,6 +35,7 @@ from trimaran.storage.log.format import (
     encode_fragments,
     encode_record,
     fragment_crc,
+    pad_empty_fragments,
     round_up_to_page,
 )
 
@@ -176,7 +177,7 @@ class CompactedFileWriter:
 
     def add(self, index: int, fingerprint: Fingerprint, fragments: list[Fragment]) -> int:
         """Write an entry's fragments, and return the number of bytes written."""
-        encoded = encode_fragments(fragments)
+        encoded = encode_fragments(pad_empty_fragments(fragments))
         self._file.pwritev([encoded], self._position)
         self._rows += encode_compacted_row(CompactedRow(index, fingerprint, self._position, len(fragments)))
         self._position += len(encoded)
@@ -215,10 +216,9 @@ def check_compacted(data: memoryview, number: int, pause: Pause = no_pause) -> d
             raise DamageError(f"an index row of compacted file {number} is damaged")
         fragment_position = row.position + row.fragments * RANGE_BYTES
         for start, length, crc in decode_ranges(data[row.position : fragment_position]):
-            # A zeroed table describes empty fragments, which would match their checksums.
-            if (row.fingerprint.size and not length) or fragment_crc(
-                start, data[fragment_position : fragment_position + length]
-            ) != crc:
+            # A zeroed table would match its checksums. The fragment of an empty message never has offset 0.
+            is_zeroed = row.fingerprint.size and not (start or length)
+            if is_zeroed or fragment_crc(start, data[fragment_position : fragment_position + length]) != crc:
                 found[row.entry] = row.fingerprint
             fragment_position += length
             step(min(length, len(data)))  # a damaged length must not cause a pause of minutes

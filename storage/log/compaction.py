@@ -97,7 +97,7 @@ class Compaction:
                 step(writer.add(index, *file.checked(index, ranges)))
         self.size = writer.finish([span for span, _ in coverage])
         if check_compacted(self._files.read_disk(self.spare), self._number, pause):
-            raise DamageError("the newly compacted file does not match its checksums when read back")
+            raise DamageError("a newly compacted file fails verification")
         self._files.rename(self.spare, compacted_name(self._number))
         self._files.sync_names()
         self.compacted = open_compacted(self._files, self._number, self.size)

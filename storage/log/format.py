@@ -283,6 +283,15 @@ def compacted_row_index(row: bytes) -> int:
 # --- fragments: the live parts of an entry ----------------------------------------------------------------------------
 
 
+def pad_empty_fragments(fragments: list[Fragment]) -> list[Fragment]:
+    """Replace the empty fragment of each empty message with one zero byte that ends at the same offset.
+
+    Releases up to 0.2.0 take an empty fragment for damage, yet cannot read the message unless a fragment reaches its
+    offset. The byte is dead, because live ranges that touch are joined.
+    """
+    return [(offset - 1, b"\0") if offset and not data else (offset, data) for offset, data in fragments]
+
+
 def encode_fragments(fragments: list[Fragment]) -> bytes:
     """Encode fragments of an entry's payload, preceded by their table."""
     table = [_RANGE.pack(offset, len(data), fragment_crc(offset, data)) for offset, data in fragments]

@@ -86,9 +86,9 @@ class StorePairs(RuleBasedStateMachine):
     def delete(self, key: bytes) -> None:
         self.add(b"delete", lambda store, _: store.delete(key))
 
-    @rule(size=SIZES, share=st.sampled_from([1, 2, 7]))
+    @rule(size=SIZES, share=st.sampled_from([1, 2, 7, 1 << 20]))
     def send(self, size: int, share: int) -> None:
-        """Add a message at some offset within its entry."""
+        """Add a message at some offset within its entry. The largest `share` gives an empty one at the end."""
         data = bytes([len(self.history) % 251]) * size
         self.add(body(data), lambda store, index: add_chunk(store, index, size // share, 12 + size - size // share))
 

@@ -147,6 +147,8 @@ class Replica:
             size = len(self.model.entries[index - 1][1])
             cuts = sorted(random.randint(0, size) for _ in range(4))
             ranges = [(a, b - a) for a, b in ((cuts[0], cuts[1]), (cuts[2], cuts[3])) if b > a]
+            if len(ranges) == 2 and cuts[1] < cuts[2] and index % 3 == 0:
+                ranges[1] = (cuts[2], 0)  # an empty message, far from its table row
             if ranges and random.random() < 0.7 and not self.is_full:
                 state.needed[index] = ranges
         state.index = self.commit_index

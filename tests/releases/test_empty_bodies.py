@@ -1,0 +1,96 @@
+"""Empty bodies that outlive their batches stay whole from release to release, in both directions."""
+
+import signal
+
+import pytest
+
+from tests.processes.nodes import Cluster, eventually
+from tests.releases.checkout import checkout
+from tests.releases.data import upgrade
+from tests.releases.data.session import Session, bodies
+from trimaran.cluster.replica.lifecycle import OBSOLETE_CAUSE
+from trimaran.cluster.replica.side_files import DamageRecord, write_damage_record
+
+pytestmark = [pytest.mark.processes, pytest.mark.extended]
+
+LARGE = "x" * 5000
+BATCHES = [[LARGE, ""], [LARGE, "", LARGE], [LARGE, "", "y", ""], [""] * 3]
+EMPTY = [body for batch in BATCHES for body in batch if not body]
+
+
+async def store_empty_bodies(api):
+    await api("PUT /v1/queues/q", {})
+    for batch in BATCHES:
+        await api.send("q", *batch)
+    received = await api.receive("q")
+    await api.settle("ack", "q", *(message for message in received if message["body"]))
+    await api.settle("nack", "q", *(message for message in received if not message["body"]), delay_ms=0)
+    await api.cluster.same_digest()
+    await upgrade.stop(api.cluster, signal.SIGTERM, *api.cluster.nodes)
+
+
+def start(cluster, release):
+    checkout(release).install(*cluster.nodes.values())
+    for node in cluster.nodes.values():
+        node.start()
+
+
+async def scrub(api):
+    """Run a scrub pass, and return each node's results."""
+    asked_ms = (await api("POST /v1/cluster/scrub"))["asked_ms"]
+
+    async def results():
+        found = [node["scrub"] for node in (await api("GET /v1/cluster"))["nodes"]]
+        passes = {each["began_ms"] if each else 0 for each in found}
+        if min(passes) >= asked_ms:
+            return found
+        if max(passes) >= asked_ms:  # a node that was still busy with an earlier pass may have missed this one
+            await api("POST /v1/cluster/scrub")
+            await api.cluster.same_digest()
+        return None
+
+    return await eventually(results, "every node has finished a scrub")
+
+
+@pytest.mark.parametrize(("count", "has_failed_compaction"), [(3, False), (3, True), (1, False)])
+async def test_store_that_0_2_0_migrated_and_took_for_damaged_serves_again(tmp_path, count, has_failed_compaction):
+    cluster = Cluster(tmp_path, count)
+    checkout("4dba0a8").install(*cluster.nodes.values())
+    async with cluster:
+        api = Session(cluster, "n1")
+        await store_empty_bodies(api)
+        start(cluster, "f8d3623c")
+
+        async def all_report_damage():
+            await api.attempt("POST /v1/cluster/scrub")
+            return all("the store is damaged" in node.log.read_text() for node in cluster.nodes.values())
+
+        await eventually(all_report_damage, "every node of 0.2.0 takes its store for damaged")
+        await upgrade.stop(cluster, signal.SIGKILL, *cluster.nodes)
+        for node in cluster.nodes.values():
+            node.log.write_text("")
+            if has_failed_compaction:
+                write_damage_record(node.directory / "shard-0", DamageRecord(OBSOLETE_CAUSE))
+
+        await upgrade.start_working_tree(cluster)
+        assert [(each["damages"], each["ailing"]) for each in await scrub(api)] == [(0, {})] * count
+        assert bodies(await api.receive("q")) == EMPTY
+        await upgrade.check_replicas(cluster)
+        assert not list(tmp_path.rglob("ailing.json"))
+
+
+async def test_empty_bodies_that_the_working_tree_migrated_are_readable_by_0_2_0(tmp_path):
+    cluster = Cluster(tmp_path)
+    checkout("4dba0a8").install(*cluster.nodes.values())
+    async with cluster:
+        api = Session(cluster, "n1")
+        await store_empty_bodies(api)
+        await upgrade.start_working_tree(cluster)
+        assert [each["damages"] for each in await scrub(api)] == [0] * 3
+        await upgrade.stop(cluster, signal.SIGTERM, *cluster.nodes)
+
+        start(cluster, "f8d3623c")
+        await cluster.ready(*cluster.nodes)
+        assert [each["damages"] for each in await scrub(api)] == [0] * 3
+        assert bodies(await api.receive("q")) == EMPTY
+        await upgrade.check_replicas(cluster)
