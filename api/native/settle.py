@@ -24,6 +24,7 @@ from trimaran.api.native.receipts import (
     read_receipts,
     stale_pairs,
 )
+from trimaran.api.native.settle_retries import PieceSubmitter
 from trimaran.api.native.submit import CLIENT, Submit, submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.client import ClusterClient
@@ -195,23 +196,28 @@ async def settle(
     Returns the message id and token of each stale receipt.
     """
     stale: set[tuple[int, int]] = set()
-    for piece, part in enumerate(_pieces(operation(claims), client) if claims else ()):
-        try:
-            outcome = (await submit_operation(part, piece=piece)).outcome
-        except ClusterError as error:
-            raise ClusterError("unknown" if piece else error.outcome, error.detail) from error
-        stale |= stale_pairs(part.claims, outcome)
+    if not claims:
+        return stale
+    whole = operation(claims)
+    pieces, submitter, done = _pieces(whole, SPANS_MAX), PieceSubmitter(submit_operation, client, whole), 0
+    try:
+        if len(pieces) > 1:
+            pieces = await submitter.choose(pieces, at_level_7=_pieces(whole, CLAIMS_PER_OPERATION))
+        for piece in pieces:
+            stale |= stale_pairs(piece.claims, (await submitter.submit(done, piece)).outcome)
+            done += 1
+    except ClusterError as error:
+        raise ClusterError("unknown" if done else error.outcome, error.detail) from error
     return stale
 
 
-def _pieces(whole: Ack | Nack | Extend, client: ClusterClient) -> list[Ack | Nack | Extend]:
+def _pieces(whole: Ack | Nack | Extend, spans_max: int) -> list[Ack | Nack | Extend]:
+    """Split an operation. The gateways of all releases must agree on the result (`api.native.settle_retries`)."""
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
         return [replace(whole, claims=claims) for claims in encode_list(whole.claims, NACKS_PER_OPERATION)]
     if len(whole.claims) <= SPANS_MAX:
         return [whole]
-    # Pieces are remembered by number under an Idempotency-Key, so all gateways must split a request identically.
-    spans_max = SPANS_MAX if client.status().level >= 8 else CLAIMS_PER_OPERATION
     pieces: list[Ack | Nack | Extend] = []
     for claims in _cut(whole.claims, spans_max):
         ids = [claim.message_id + at for claim in claims for at in range(claim.count)]

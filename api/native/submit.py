@@ -54,6 +54,7 @@ class Submit(Protocol):
         block: bytes = b"",
         *,
         piece: int = 0,
+        is_counted: bool = False,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply[OutcomeT]]:
         """Submit an operation to the cluster."""
@@ -80,10 +81,11 @@ class Submitter:
         block: bytes = b"",
         *,
         piece: int = 0,
+        is_counted: bool = False,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply[OutcomeT]]:
         """Like `submit`, for any request from this client. `keyed` is None without an Idempotency-Key."""
-        operation = authorize_grant(_counted(self._grant) if piece else self._grant, operation)
+        operation = authorize_grant(_counted(self._grant) if is_counted else self._grant, operation)
         old = None
         if keyed is not None:
             (scope, key, body), owner = keyed, self._grant.owner
@@ -128,15 +130,17 @@ async def submit(
     *,
     keyed: bool = True,
     piece: int = 0,
+    is_counted: bool = False,
     as_problem: Callable[[Refused], Problem] = refused,
 ) -> Reply[OutcomeT]:
     """Submit an operation to the cluster. Raises `Problem` for a refusal, and `ClusterError`.
 
     keyed: whether the request's Idempotency-Key, if any, applies to this operation.
     piece: the operation's index, if the request is split into several. Each is deduplicated separately.
+    is_counted: whether an earlier operation of the request has been counted for rate quotas.
     as_problem: converts a refusal to a problem.
     """
-    if piece:
+    if is_counted:
         request[GRANT] = _counted(request[GRANT])
     operation = authorize(request, operation)
     key = idempotency_key(request) if keyed and not is_query(operation) else None

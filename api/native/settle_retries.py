@@ -1,0 +1,81 @@
+"""Gives the retry of a large ack, nack or extend the same response across upgrades.
+
+Such a request is split into *pieces*, and an Idempotency-Key stores each piece's outcome under the piece's number. So a
+retry must be split like the first attempt, even by another release or at another level. Two earlier splits exist:
+
+    level 7           acks and extends are split only by the number of claims
+    store format 2    nothing is split
+
+A stored outcome does not say which claims it covers. In a cluster that has used an earlier split, a request therefore
+stores a marker before it uses the current one. Stored outcomes without a marker identify a retry of an earlier request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from contextlib import suppress
+
+from trimaran.api.native.submit import Submit
+from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage.operations.aws import AwsState, GetAwsState
+from trimaran.storage.operations.settle import Ack, Claim, Settled, SettleOperation
+
+MARKER = -1
+"""The piece number under which the marker is stored."""
+LOCAL_READ_TIMEOUT_MS, READ_TIMEOUT_MS = 1000, 10_000
+
+
+class PieceSubmitter:
+    """Submits the operations of one request. Only the first counts towards rate quotas."""
+
+    def __init__(self, submit: Submit, client: ClusterClient, whole: SettleOperation) -> None:
+        self._submit, self._client, self._whole = submit, client, whole
+        self._is_counted = False
+
+    def submit(self, number: int, operation: SettleOperation) -> Awaitable[Reply[Settled]]:
+        """Submit an operation as the piece `number`. Raises `Problem` and `ClusterError`."""
+        is_counted, self._is_counted = self._is_counted, True
+        return self._submit(operation, piece=number, is_counted=is_counted)
+
+    async def choose(self, current: list[SettleOperation], at_level_7: list[SettleOperation]) -> list[SettleOperation]:
+        """Return `current`, or the earlier split that another attempt of this request has used or may use.
+
+        No message is settled yet. Raises `Problem` and `ClusterError`.
+        """
+        is_migrated = self._client.has_old_idempotency_keys
+        earlier = [self._whole] if is_migrated else at_level_7
+        if earlier == current:
+            return current
+        may_differ = is_migrated or await self._has_been_at_level_7()
+        if may_differ and await self._is_any_stored(MARKER):
+            return current
+        if self._client.status().level < 8:  # a gateway of release 0.1.0 may get the retry
+            return earlier
+        if may_differ:
+            # Release 0.2.0 stores no marker, but only the current split has pieces with the higher numbers.
+            shared, higher = range(len(earlier)), range(len(earlier), len(current))
+            if await self._is_any_stored(*shared) and not await self._is_any_stored(*higher):
+                return earlier
+            await self.submit(MARKER, Ack(self._whole.queue, []))
+        return current
+
+    async def _is_any_stored(self, *numbers: int) -> bool:
+        """Whether one of these pieces has a stored outcome.
+
+        The probe claims a message that cannot exist. Its own outcome is therefore recognisable, and is never stored.
+        """
+        for number in numbers:
+            if (await self.submit(number, Ack(self._whole.queue, [Claim(0, 0, 1)]))).outcome.stale != [0]:
+                return True
+        return False
+
+    async def _has_been_at_level_7(self) -> bool:
+        """Whether the cluster is at level 7 or was upgraded. A local read keeps data shards independent of shard 0."""
+        state = None
+        with suppress(ClusterError):
+            state = (await self._client.read_local(GetAwsState(), timeout_ms=LOCAL_READ_TIMEOUT_MS)).outcome
+        if not isinstance(state, AwsState):  # the local replica may be far behind
+            state = (await self._client.submit(GetAwsState(), timeout_ms=READ_TIMEOUT_MS)).outcome
+        return not isinstance(state, AwsState) or state.upgraded_ms > 0
