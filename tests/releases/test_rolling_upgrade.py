@@ -123,7 +123,8 @@ async def check_finish_is_refused(cluster, asked, old_nodes):
     by_new, by_old = await asyncio.gather(cluster.command(asked, *finish), cluster.command(old_nodes[0], *finish))
     assert (by_new.code, by_old.code) == (1, 1)
     assert f"Upgrade {names} next" in by_new.output
-    assert "upgrade every node first" in by_old.output
+    knows_releases = "level" in await cluster.status(old_nodes[0])  # release 0.1.0 reports none
+    assert (f"Upgrade {names} next" if knows_releases else "upgrade every node first") in by_old.output
     # The command decides by the status. The route must refuse by itself.
     status, problem = await cluster.call(asked, "PUT", "/v1/cluster/level", {"level": LEVEL_MAX})
     assert (status, problem["type"]) == (409, "urn:trimaran:members-not-ready")

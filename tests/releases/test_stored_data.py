@@ -35,7 +35,11 @@ async def read_messages(api):
 
 async def read_everything(api, aws):
     paths = (*messages.paths(), *routing.paths(), *access.paths())
-    return {path: await api(f"GET {path}") for path in paths} | await read_messages(api) | aws.read()
+    found = {path: await api(f"GET {path}") for path in paths}
+    found["/v1/keys"].pop("silent", None)  # the nodes that are down
+    for key in found["/v1/keys"]["keys"]:
+        key.pop("last_used", None)  # these requests change it
+    return found | await read_messages(api) | aws.read()
 
 
 def losses(before, after, place=""):

@@ -45,7 +45,8 @@ def is_accepted(tokens):
 
 def commands(app, path):
     if app.default_command:
-        yield path, [argument for argument in app.assemble_argument_collection() if argument.parse]
+        # A class that groups options is an argument too, but only its fields can be given.
+        yield path, [each for each in app.assemble_argument_collection() if each.parse and not each.children]
     for name in app:
         if not name.startswith("-"):
             yield from commands(app[name], [*path, name])
