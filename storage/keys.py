@@ -95,6 +95,9 @@ OLD_LANE = bytes(5)
 QUEUE_PREFIXES = b"rghiuvyYINwxfF"
 """The key prefixes that are followed by a queue number, except those of the queue record, chunks and redrive tasks."""
 
+SKIPPED_IDS = b"E"
+"""Another prefix that is followed by a queue number. It has records from level 9 on."""
+
 TOPIC_PREFIXES = b"bl"
 """The key prefixes that are followed by a topic number."""
 
@@ -220,6 +223,11 @@ def note_prefix(number: int) -> bytes:
 def note_key(number: int, message_id: int) -> bytes:
     """Key of the consumer note on a message."""
     return b"N" + _NUMBER_CHUNK.pack(number, message_id)
+
+
+def skipped_ids_prefix(number: int) -> bytes:
+    """Prefix of the ranges of a queue's ids that restores have skipped. The first id of a range follows it."""
+    return SKIPPED_IDS + _U32.pack(number)
 
 
 def forward_subject(number: int, token: int, message_id: int) -> bytes:

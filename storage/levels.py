@@ -23,6 +23,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         the queue setting `paused`; records of backups, and the pause after a restore (`storage.rules.backup`)
         links between names, and shards (`storage.rules.shards`)
     9   not released yet
+        a restore records the ids that it skips, and keeps the acks of the others known (`storage.rules.backup`)
 """
 
 from __future__ import annotations

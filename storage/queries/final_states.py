@@ -10,6 +10,7 @@ from trimaran.storage.operations.messages import AwaitCompletion, FinalState, Me
 from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import DEAD, Chunk, Event, History, Note, Queue, Segment
 from trimaran.storage.work import history
+from trimaran.storage.work.backup import is_skipped
 
 MOVES_MAX = 16
 """Maximum moves through which a message is followed. Redriven dead letters can move in a cycle."""
@@ -101,7 +102,7 @@ def _final_event(state: State, queue: Queue, message_id: int) -> Event:
     if message_id < queue.purged_id:
         return Event(0, 1, queue.purged_ms, PURGED)
     is_recorded = 0 < queue.history_from_id <= message_id and (kept is None or not kept[0].forgotten)
-    return Event(0, 1, 0, history.ACKED if is_recorded else FORGOTTEN)
+    return Event(0, 1, 0, history.ACKED if is_recorded and not is_skipped(state, queue, message_id) else FORGOTTEN)
 
 
 def _find_history(state: State, queue: Queue, message_id: int) -> tuple[History, list[Event]] | None:

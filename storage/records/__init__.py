@@ -21,6 +21,7 @@ types may not, because stores of older releases are decoded with them.
     Y NUMBER GONE CHUNK  -          a history whose messages have all been removed, by the time of the last removal
     I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
+    E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
     j NAME               Schedule   a schedule: its plan and the results of its runs
     a DUE NAME           -          an alarm: the leader fires the schedule at DUE (cluster milliseconds)
     z NUMBER TASK        Redrive    a task that moves dead letters of a queue

@@ -120,7 +120,9 @@ class Queue(msgspec.Struct, array_like=True):
     history_due_ms: int = 0
     """When the timer for the oldest such history is due; 0 if there are none."""
     history_from_id: int = 0
-    """From this id on, every message that ended without an ack still has its history; 0 if that holds for no id."""
+    """From this id on, every message that ended without an ack still has its history; 0 if that holds for no id.
+    Ids that a restore has skipped are excepted.
+    """
     purged_id: int = 0
     """Messages with ids below this were sent before the last purge."""
     purged_ms: int = 0

@@ -19,7 +19,7 @@ from trimaran.storage.operations.schedules import FireSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.records import LastBackup, Restore
+from trimaran.storage.records import LastBackup, Queue, Restore
 from trimaran.storage.rules.access_keys import remove_all_keys
 from trimaran.storage.work.backup import find_last_backup, find_restore
 from trimaran.storage.work.numbers import first_message_id
@@ -54,8 +54,7 @@ def _mark_restored(work: UnitOfWork, operation: MarkRestored) -> None:
     for number in [keys.read_u32(number) for _, number in work.state.scan(keys.QUEUE_NAMES)]:
         queue = work.queue_by_number(number)
         assert queue is not None, "a named queue has a record"
-        queue.next_id += gap
-        queue.history_from_id = queue.next_id  # otherwise the skipped ids would be reported as acked
+        _skip_ids(work, queue, gap)
     work.tails.clear()
     for topic in [records.decode_topic(record) for _, record in work.state.scan(keys.TOPICS)]:
         topic.next_id += gap
@@ -64,6 +63,16 @@ def _mark_restored(work: UnitOfWork, operation: MarkRestored) -> None:
         remove_all_keys(work)
     work.state.delete(keys.LAST_BACKUP_KEY)  # those backups belong to the original cluster
     _put_restore(work, Restore(operation.restored_to_ms, first_message_id(work) + gap, is_paused=True))
+
+
+def _skip_ids(work: UnitOfWork, queue: Queue, gap: int) -> None:
+    """Skip ids of a queue. A message without a history counts as acked, which must not apply to the skipped ids."""
+    first_id = queue.next_id
+    queue.next_id += gap
+    if work.level < 9 or not queue.history_from_id:
+        queue.history_from_id = queue.next_id  # this also forgets the acks of all restored messages
+    elif gap:
+        work.state.put(keys.skipped_ids_prefix(queue.number) + keys.u64(first_id), keys.u64(queue.next_id))
 
 
 def _put_restore(work: UnitOfWork, restore: Restore) -> None:

@@ -197,7 +197,7 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
             break
         work.remove_dead_chunk(number, keys.read_u64(found[0][5:]))
         steps += 1
-    letters = keys.QUEUE_PREFIXES if is_queue else keys.TOPIC_PREFIXES
+    letters = keys.QUEUE_PREFIXES + keys.SKIPPED_IDS if is_queue else keys.TOPIC_PREFIXES
     for prefix in (bytes((letter,)) + keys.u32(number) for letter in letters):
         while steps < steps_max:
             found = work.state.first(prefix)

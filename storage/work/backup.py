@@ -1,4 +1,4 @@
-"""Reads the records of the last backup and of a restore."""
+"""Reads the records of the last backup and of restores."""
 
 from __future__ import annotations
 
@@ -22,6 +22,12 @@ def is_cluster_paused(state: State) -> bool:
     """Whether the cluster was restored from a backup and has not been resumed yet."""
     found = state.get(keys.RESTORE_KEY)
     return found is not None and records.decode_restore(found).is_paused
+
+
+def is_skipped(state: State, queue: records.Queue, message_id: int) -> bool:
+    """Whether a restore at level 9 or later has skipped this id of a queue."""
+    found = state.floor(keys.skipped_ids_prefix(queue.number), keys.u64(message_id))
+    return found is not None and message_id < keys.read_u64(found[1])
 
 
 def skipped_ids(state: State) -> int:

@@ -19,7 +19,7 @@ NUMBERS = 1 << 32
 
 def queue_number(work: UnitOfWork) -> int:
     """Allocate a number for a new or purged queue."""
-    prefixes = [b"n", b"c", b"z", *(bytes((letter,)) for letter in keys.QUEUE_PREFIXES)]
+    prefixes = [b"n", b"c", b"z", keys.SKIPPED_IDS, *(bytes((letter,)) for letter in keys.QUEUE_PREFIXES)]
     return _next(work, lambda number: any(work.state.first(each + keys.u32(number)) for each in prefixes))
 
 

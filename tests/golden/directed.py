@@ -83,6 +83,7 @@ def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
+    cases += (_restored_acks,)
     return [case().script for case in cases]
 
 
@@ -331,6 +332,21 @@ def _pauses() -> Writer:
     log.send("q")
     log.queue("new")
     log.do(backup.ResumeCluster(), Send("q", 1), Send("new", 1))
+    return log
+
+
+def _restored_acks() -> Writer:
+    log = Writer("restores before and after the raise to level 9, and the deletion of their skipped ids")
+    log.do(RaiseLevel(8))
+    log.queue("q")
+    log.do(backup.MarkRestored(10, False, 7), backup.ResumeCluster(), session=0)
+    log.do(RaiseLevel(9))
+    log.send("q", 2)
+    for gap in (0, 1000):
+        log.do(backup.MarkRestored(gap, False, 7), backup.ResumeCluster(), session=0)
+    log.do(Receive("q", 2, 1000, 1), Ack("q", [Claim(1, 11, 2)]))
+    log.do(queues.PurgeQueue("q"))
+    log.after(0)
     return log
 
 

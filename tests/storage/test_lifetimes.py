@@ -8,6 +8,7 @@ from tests.storage.test_machine import Shard, claim
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import Browse, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
@@ -25,7 +26,7 @@ HOUR_MS = 60 * MINUTE_MS
 class Queues(Shard):
     """The queue `q` with a retention of an hour, and `dead` with a retention of a day."""
 
-    def __init__(self, level=8, **settings):
+    def __init__(self, level=LEVEL_MAX, **settings):
         super().__init__()
         if level == 7:
             self.store = MemoryStore()

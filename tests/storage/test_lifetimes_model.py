@@ -1,4 +1,4 @@
-"""Random changes to message lifetimes, compared with the naive model, including the raise to level 8."""
+"""Random changes to message lifetimes, compared with the naive model, including raises of the level."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from tests.storage.model.comparison import ModelComparison
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
@@ -35,16 +36,16 @@ TTLS = st.sampled_from([0, 0, 25_000, 150_000])
 class Lifetimes(ModelComparison):
     """One queue and its dead-letter queue, with times near their retention."""
 
-    @initialize(level=st.sampled_from([7, 8]), chosen=SETTINGS)
+    @initialize(level=st.sampled_from([7, 7, 8, LEVEL_MAX]), chosen=SETTINGS)
     def begin(self, level, chosen):
         self.prepare(level=level)
         self.add(1, PutQueue("dead", QueueSettings(retention_ms=2 * MINUTE_MS)))
         self.add(1, PutQueue("a", chosen))
         self.propose(1)
 
-    @rule()
-    def raise_level(self):
-        self.add(1, RaiseLevel(8))
+    @rule(level=st.integers(8, LEVEL_MAX))
+    def raise_level(self, level):
+        self.add(1, RaiseLevel(level))
 
     @rule(chosen=SETTINGS, unused_ms=st.sampled_from([0, 5000, 40_000]))
     def change_settings(self, chosen, unused_ms):

@@ -17,7 +17,7 @@ from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import CLUSTER_PAUSED, Refused
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack
+from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.topics import GetTopic, PutTopic
 from trimaran.storage.operations.transactions import Transaction
@@ -91,6 +91,23 @@ def test_restore_does_not_report_a_skipped_id_as_acked(shard, queue):
     shard.do(MarkRestored(GAP, False, shard.now_ms))
     shard.do(PutQueue("new", QueueSettings()))
     assert read(shard, AwaitCompletion(queue, 500)).final_state.what == "forgotten"
+
+
+def test_restore_keeps_the_acks_of_restored_messages_and_forgets_only_the_skipped_ids(shard):
+    def ack(message_id):
+        received = shard.do(Receive("q", 1, 0, message_id))
+        assert shard.do(Ack("q", [Claim(received.token, message_id, 1)])).stale == []
+
+    ack(1)
+    for _ in range(2):
+        shard.do(MarkRestored(GAP, False, shard.now_ms))
+        shard.do(ResumeCluster())
+        shard.send("c")
+    for message_id in (2, GAP + 3, 2 * GAP + 4):
+        ack(message_id)
+    expected = dict.fromkeys((1, 2, GAP + 3, 2 * GAP + 4), "acked")
+    expected |= dict.fromkeys((3, GAP + 2, GAP + 4, 2 * GAP + 3), "forgotten")
+    assert {each: read(shard, AwaitCompletion("q", each)).final_state.what for each in expected} == expected
 
 
 @pytest.mark.parametrize(("remove_keys", "left"), [(True, 0), (False, 1)])

@@ -9,6 +9,7 @@ from tests.storage.test_machine import Shard, claim
 from trimaran.storage import keys
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import TIMER_STEPS_MAX, TIMER_TURN_STEPS
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.levels import RaiseLevel
@@ -28,7 +29,7 @@ BACKLOG = 1000
 MINUTE_MS = 60_000
 
 
-def shard_at(level=8):
+def shard_at(level=LEVEL_MAX):
     shard = Shard()
     if level == 7:
         shard.store = MemoryStore()

@@ -349,6 +349,8 @@ class ModelComparison(RuleBasedStateMachine):
         assert in_order([message.message_id for message in queue.messages])
         for message_id in [*queue.ended][-8:]:
             self.compare_final_state(store, queue, GetMessage(name, message_id))
+        for message_id in {edge for ids in queue.skipped if ids for edge in (ids[0], ids[-1])}:
+            assert answer(store, GetMessage(name, message_id))[0].final_state.what == "forgotten"
         self.compare_notes(store, queue, name)
         tasks, _ = answer(store, ListRedrives(name))
         assert isinstance(tasks, RedriveTasks)
@@ -417,7 +419,8 @@ class ModelComparison(RuleBasedStateMachine):
             assert reported == Refused(refusals.TOPIC_NOT_FOUND)
             return
         subscriptions, labels = len(topic.subscriptions), topic.labels
-        expected = TopicInfo(name, topic.fifo, topic.created_ms, subscriptions, topic.next_id - 1, labels)
+        published = topic.next_id - self.model.restores.first_id
+        expected = TopicInfo(name, topic.fifo, topic.created_ms, subscriptions, published, labels)
         assert reported == expected
         listed, _ = answer(store, ListSubscriptions(name))
         assert isinstance(listed, SubscriptionList)

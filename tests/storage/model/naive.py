@@ -21,6 +21,7 @@ from tests.storage.model.quotas import Quotas
 from tests.storage.model.receiving import Receiving
 from tests.storage.model.redrive import Redrives
 from tests.storage.model.registrations import Registrations
+from tests.storage.model.restores import Restores
 from tests.storage.model.schedules import Schedules
 from tests.storage.model.sending import Sending
 from tests.storage.model.state import Body, Bucket, Message, Queue, Session, rank
@@ -29,6 +30,7 @@ from trimaran.storage import limits
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
+from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
@@ -76,6 +78,7 @@ class Naive:
         self.redrives = Redrives(self)
         self.indexing = Indexing(self)
         self.links = Links(self)
+        self.restores = Restores(self)
         self.access_keys = AccessKeys(self, access_keys_max)
 
     # --- dispatch ---
@@ -106,9 +109,13 @@ class Naive:
         return outcome
 
     def dispatch(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
+        if self.restores.refuses(operation):
+            return Refused(refusals.CLUSTER_PAUSED)
         match operation:
             case Keyed():
                 return self.keyed(operation, bodies, actual)
+            case MarkRestored() | ResumeCluster():
+                return self.restores.do(operation)
             case RaiseLevel():
                 self.level = max(self.level, operation.level)
                 return CurrentLevel(self.level)
@@ -280,7 +287,9 @@ class Naive:
         refused = self.quotas.refuses(operation.queue, operation.owner)
         if refused is not None:
             return refused
-        queue = self.queues[operation.queue] = Queue(settings, self.now_ms, owner=operation.owner)
+        queue = self.queues[operation.queue] = Queue(
+            settings, self.now_ms, self.restores.first_id, owner=operation.owner
+        )
         queue.activity.start(queue, self.now_ms, is_new=True)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
 

@@ -115,6 +115,10 @@ class Queue:
     counts: Counts = field(default_factory=Counts)
     ended: dict[int, tuple[str, int, str]] = field(default_factory=dict)
     """The final state of each removed message, with its time and reason."""
+    skipped: list[range] = field(default_factory=list)
+    """The ids that restores have skipped. Their final state is unknown."""
+    acks_known_from_id: int = 0
+    """Up to level 8, a restore forgets the acks of all messages before this one, even their later acks."""
     notes: dict[int, str] = field(default_factory=dict)
     """Consumer notes by message id, including those of removed messages."""
     had_key: dict[int, str] = field(default_factory=dict)

@@ -67,7 +67,9 @@ class Topics:
         for name, text in operation.expected_labels.items():
             if (topic.labels.get(name, "") if topic else "") != text:
                 return Refused(refusals.SETTINGS_CHANGED)
-        mine = self.known.setdefault(operation.topic, Topic(operation.fifo, self.model.now_ms))
+        mine = self.known.setdefault(
+            operation.topic, Topic(operation.fifo, self.model.now_ms, self.model.restores.first_id)
+        )
         before = dict(mine.labels)
         for name, text in operation.labels.items():
             mine.labels.pop(name, None)
