@@ -314,6 +314,13 @@ class Gateways:
             trouble = self._checks.trouble or trouble  # a wrong seal key may be the reason why there is no leader
         # A leader that has just lost its majority has not stepped down yet, but gateways should not wait for it.
         serving = report.serving and has_quorum
+        if has_no_leader:
+            hellos = self._peers.latest_hellos()
+            report = msgspec.structs.replace(
+                report,
+                blank_peers=sorted(each.name for each in hellos if each.blank),
+                initialized_peers=sorted(each.name for each in hellos if each.initialized),
+            )
         return msgspec.structs.replace(
             report, has_quorum=has_quorum, serving=serving, trouble=trouble, checks=self._checks
         )
@@ -336,7 +343,7 @@ def _urgent_fields(report: Report) -> tuple[object, ...]:
     return (
         *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
         *(report.members_version, report.is_removed, report.access_index, report.cluster, report.shortage),
-        *(report.level, report.map_version, report.sealed),
+        *(report.level, report.map_version, report.store_state, report.sealed),
     )
 
 

@@ -23,6 +23,7 @@ from trimaran.api.native.submit import CLIENT, router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.missing_data import can_get_data, find_missing_data
 from trimaran.cluster.client.problems import Finding, sort_by_severity
 from trimaran.cluster.client.rollout import StartupGate, find_unready_replicas
 from trimaran.cluster.client.status import NodeStatus, Status
@@ -30,7 +31,7 @@ from trimaran.cluster.client.status import NodeStatus, Status
 IDENTIFY_TIMEOUT_S = 0.5
 """How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
 HIDDEN_WARNING = "Details need an access key: use GET /v1/cluster."
-PURPOSES = ("all", "send", "rollout", "startup")
+PURPOSES = ("all", "traffic", "send", "rollout", "startup")
 STARTUP = web.AppKey("startup_gate", StartupGate)
 
 
@@ -53,27 +54,20 @@ async def get_health(request: web.Request) -> web.Response:
 async def get_readiness(request: web.Request) -> web.Response:
     """Check that this node is ready to serve.
 
-    A node is ready if it knows a leader, has caught up, has the cluster's seal key, and is not stopping. With ?for=send
-    it also needs free disk space; a node without that stays ready for consumers. With ?for=rollout its replicas of data
-    shards must be ready too. ?for=startup is like that until it has passed once. ?verbose=1 adds the cluster's
-    problems, except those of queues. The check needs no access key, so callers on other machines see only the problem
-    codes.
+    A node is ready if it knows a leader, has caught up, has the cluster's seal key, has the data of all its replicas,
+    and is not stopping. ?for=traffic ignores the replicas of data shards, because any node can forward requests.
+    ?for=send is like that, but needs free disk space. With ?for=rollout the node's data shards must have leaders too.
+    ?for=startup is like that until it has passed once. ?verbose=1 adds the cluster's problems, except those of queues.
+    The check needs no access key, so callers on other machines see only the problem codes.
     """
-    status = request.config_dict[CLIENT].status()
-    # A data shard that is down or at its size limit must not take every node out of the load balancer.
-    shards = status.shards[:1]
-    troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in shards if shard.trouble is not None]
-    shortages = [f"shard {shard.shard}: {shard.shortage}" for shard in shards if shard.shortage is not None]
-    troubles = troubles or await _seal_key_troubles(request)
-    purpose = choice(request, "for", *PURPOSES)
-    if purpose == "send":
-        troubles += shortages
-    elif purpose == "rollout":
-        troubles += [each.trouble for each in find_unready_replicas(router_of(request), status.node)]
-    elif purpose == "startup" and not troubles:  # until shard 0 has caught up, the node may not know all its replicas
-        troubles += request.config_dict[STARTUP].not_ready_reasons(
-            find_unready_replicas(router_of(request), status.node)
-        )
+    status, purpose = request.config_dict[CLIENT].status(), choice(request, "for", *PURPOSES)
+    shard = status.shards[0]
+    troubles = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_troubles(request)
+    if purpose == "send" and shard.shortage is not None:
+        troubles.append(f"shard 0: {shard.shortage}")
+    # Until shard 0 has caught up, the node may not know all its replicas.
+    if purpose == "rollout" or (purpose not in ("traffic", "send") and not troubles):
+        troubles += _replica_troubles(request, status.node, purpose)
     if request.config_dict[DRAIN].begun.is_set():
         troubles.append("this node is stopping")
     health = HealthOut("not ready" if troubles else "ready")
@@ -89,6 +83,20 @@ async def get_readiness(request: web.Request) -> web.Response:
     response = respond(request, health, 503)
     response.headers["Retry-After"] = "1"
     return response
+
+
+def _replica_troubles(request: web.Request, node: str, purpose: str | None) -> list[str]:
+    """Return why the node's replicas of data shards fail the check for `purpose`."""
+    router = router_of(request)
+    missing, waiting = find_missing_data(router, node), list[str]()
+    if purpose == "rollout":
+        waiting = [each.trouble for each in find_unready_replicas(router, node)]
+    elif purpose == "startup":
+        waiting = request.config_dict[STARTUP].not_ready_reasons(find_unready_replicas(router, node))
+        # This check also selects the pods that get traffic, so a shard that is lost everywhere must not fail it.
+        missing = [each for each in missing if can_get_data(each, node)]
+    troubles = [each.trouble for each in missing]
+    return troubles + [reason for reason in waiting if not any(each.startswith(reason) for each in troubles)]
 
 
 async def _seal_key_troubles(request: web.Request) -> list[str]:
@@ -140,8 +148,8 @@ _PARAMETERS = [
     in_query(
         "for",
         {"enum": list(PURPOSES)},
-        "send: also require disk space for more messages. rollout: also require the node's replicas of data shards. "
-        "startup: require those only until they have been ready once.",
+        "traffic: ignore the node's replicas of data shards. send: the same, but require disk space for more messages. "
+        "rollout: also require leaders for those replicas. startup: require those until they have been ready once.",
     ),
 ]
 ROUTES = (

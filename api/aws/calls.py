@@ -197,9 +197,15 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.MOVED: lambda _: common("ServiceUnavailableException", "The queue is moving to another shard."),
     refusals.SHARD_MAP_CHANGED: lambda _: common("ServiceUnavailableException", "The shards are being changed."),
     refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
-    STORE_FULL: lambda _: sqs("OverLimit", "The cluster is out of disk space. Receive and delete messages first."),
+    STORE_FULL: lambda refusal: sqs("OverLimit", out_of_space(refusal)),
 }
 """The SQS error for each refusal code."""
+
+
+def out_of_space(refusal: Refused) -> str:
+    """Describe the refusal `STORE_FULL`, with the limit that was reached if it is known."""
+    cause = f", because {refusal.detail}" if refusal.detail else ""
+    return f"The cluster is out of space{cause}. Receive and delete messages first, or have that limit lifted."
 
 
 def different_shards(refusal: Refused) -> str:

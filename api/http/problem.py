@@ -15,6 +15,7 @@ from trimaran.api.http.legacy import LEGACY, LEGACY_PROBLEM_TYPES
 from trimaran.api.http.meter import PROBLEM
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.limits import FILTER_NESTING_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
@@ -146,6 +147,8 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
             detail = f"{refusal.detail}."
         case refusals.QUEUE_FULL:
             detail = f"{title}: its {refusal.detail} is {refusal.limit}."
+        case code if code == STORE_FULL and refusal.detail:
+            detail = f"{title}, because {refusal.detail}."
         case refusals.QUOTA_EXCEEDED | refusals.SHARE_EXCEEDED:
             detail = quota_detail(refusal)
             members |= {"quota": refusal.queue, "used": refusal.used}

@@ -244,8 +244,9 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     REPLICA_DAMAGED: (503, "This node's replica is damaged", "Use another node. This one repairs itself if it can."),
     STORE_FULL: (
         507,
-        "There is no disk space for more messages",
-        "Receive and ack messages, or give the nodes more disk.",
+        "There is no space for more messages",
+        "Receive and ack messages, or have an operator lift the limit: `--store-bytes-max` for a full store, or more "
+        "space for a full disk.",
     ),
 }
 """The HTTP response to each refusal code."""

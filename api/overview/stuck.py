@@ -217,7 +217,7 @@ def _failing_schedule(failing: FailingSchedule) -> Finding:
         case refusals.QUEUE_FULL | refusals.QUOTA_EXCEEDED:
             remedy = "Let the destination's consumers catch up, or raise the limit."
         case cause_code if cause_code == STORE_FULL:
-            remedy = "Drain queues, or give the nodes more disk space."
+            remedy = "Drain queues, or add disk space or raise --store-bytes-max, whichever is the limit."
         case _:
             remedy = "Change the schedule so that its destination accepts the message."
     if failing.has_ended:

@@ -24,10 +24,12 @@ from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypeVar
 
 import structlog
+from msgspec.structs import replace
 
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.full_stores import describe_shortage
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
@@ -339,8 +341,10 @@ class ClusterClient(ControlClient):
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
         if call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
             self._fail(call, REFUSED_WHEN_RESENT)
-        else:
-            self._complete(call, Reply(refusal, memoryview(b"")))
+            return
+        if refusal.code == STORE_FULL:
+            refusal = replace(refusal, detail=describe_shortage(self.reports_by_node().values()))
+        self._complete(call, Reply(refusal, memoryview(b"")))
 
     def _complete(self, call: _Call, reply: Reply) -> None:
         """Pass a reply to the requests that are waiting for it."""

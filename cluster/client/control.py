@@ -16,6 +16,7 @@ import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD, ClusterError
+from trimaran.cluster.client.full_stores import find_full_stores
 from trimaran.cluster.client.links import Leader, Links
 from trimaran.cluster.client.problems import (
     WRONG_SEAL_KEY,
@@ -57,7 +58,7 @@ from trimaran.cluster.network.wire import (
     SelfChecks,
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
-from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import OutcomeT, is_query
@@ -151,6 +152,10 @@ class ControlClient:
         """Return the latest report of each connected replica of this shard, and of each that is copying it."""
         return self._links.reports()
 
+    def reports_by_node(self) -> dict[str, Report]:
+        """Return the latest report of each connected replica of this shard, under the name of its node."""
+        return {node_of(name): report for name, report in self.reports().items() if shard_of(name) == self.shard}
+
     def leader_report(self) -> Report | None:
         """Return the latest report of this shard's leader, or None if no leader is known."""
         link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
@@ -193,9 +198,15 @@ class ControlClient:
                 elif name != self._node:  # this node's own certificates are already listed
                     notices.append(msgspec.structs.replace(notice, what=f"{name}: {notice.what}"))
         explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
-        found = find_problems(status.nodes, status.shards[0])
+        reports, shard = self.reports_by_node(), status.shards[0]
+        found = find_problems(status.nodes, shard, reports, has_shards=len(status.shards) > 1)
+        if (own := self._links.own.report) is not None and own.is_removed:
+            what = f"{self._node} was removed from the cluster, and refuses all requests"
+            remedy = "Stop it, and point clients and load balancers at the other nodes."
+            found = iter([Finding("node-removed", "critical", what, remedy, node=self._node)])
         return [
             *(each for each in found if each.code != "node-unfit" or each.node not in explained),
+            *find_full_stores(shard, status.nodes, reports),
             *(
                 Finding(each.code, each.severity, each.what, each.remedy, node=each.node)
                 for each in dict.fromkeys(notices)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from math import inf
 
 from msgspec.structs import replace
@@ -70,9 +70,18 @@ class DataShardClient(ClusterClient):
     _links_type = _DataShardLinks
     _links: _DataShardLinks
 
-    def __init__(self, node: str, shard: int, cluster: str, tls: Tls | None, route: Submit) -> None:
-        """`route` submits an operation to the shard that has its queue by then."""
+    def __init__(
+        self,
+        node: str,
+        shard: int,
+        cluster: str,
+        tls: Tls | None,
+        route: Submit,
+        observe: Callable[[str, Report], None] = lambda name, report: None,
+    ) -> None:
+        """`route` submits an operation to the shard that has its queue by then. `observe` gets every report."""
         super().__init__(node, "", tls)
+        self.started_s, self._observe = time.monotonic(), observe
         self._links.shard, self._links.cluster, self._submit_release = shard, cluster, route
         self._no_majority = f"shard {shard} has no majority that this node can reach"
         self._links.start()
@@ -80,6 +89,9 @@ class DataShardClient(ClusterClient):
     def follow(self, addresses: Mapping[str, str]) -> None:
         """Keep connections to exactly these replicas."""
         self._links.follow(addresses)
+
+    def _on_report(self, name: str, report: Report) -> None:
+        self._observe(name, report)
 
     def _raise_if_unavailable(self) -> None:
         if self._links.is_isolated:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Literal
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import MappingProxyType
+from typing import Literal
 
 import msgspec
 
-if TYPE_CHECKING:
-    from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.client.outage import Outage
+from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.network.wire import Report
 
 BEHIND_ENTRIES = 10_000
 """A node that lacks more entries than this is reported as behind. A busy cluster writes that many in seconds."""
 WRONG_SEAL_KEY = "wrong-seal-key"
+RECOVER_COMMAND = "trimaran recover --data DIRECTORY"
+"""It only describes the data of a stopped node."""
 
 Severity = Literal["critical", "warning", "note"]
 """critical: some clients are not being served. warning: one more failure, or a few more hours, would make it critical.
@@ -72,16 +76,26 @@ class FindingTracker:
         return dated
 
 
-def find_problems(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
+def find_problems(
+    nodes: list[NodeStatus],
+    shard: ShardStatus,
+    reports: Mapping[str, Report] = MappingProxyType({}),
+    *,
+    has_shards: bool = False,
+) -> Iterator[Finding]:
     """Yield findings for unreachable nodes, a missing leader, nodes that are not ready or behind, and diverged
-    states.
+    states. `reports` are those of shard 0.
     """
-    yield from _find_unreachable(nodes, shard)
+    is_served = any(node.reachable and node.name in reports and reports[node.name].serving for node in nodes)
+    if nodes and shard.leader is None and not is_served:
+        yield _no_leader(Outage.of(0, nodes, reports), has_shards)
+    else:
+        yield from _find_unreachable(nodes, shard) if is_served else _find_unusable_leader(nodes, shard, reports)
     for node in nodes:
         behind = 0 if node.held_index is None else shard.commit_index - node.held_index
-        if node.reachable and node.trouble is not None and shard.leader is not None:
+        if node.reachable and node.not_ready_reason is not None and (is_served or shard.leader is not None):
             what = f"{node.name}: {node.trouble}"
-            remedy = "If it does not recover within a few minutes, check the node's log."
+            remedy = "Do not stop another node. If it does not recover within a few minutes, check the node's log."
             yield Finding("node-unfit", "warning", what, remedy, node=node.name)
         elif node.copy_percent is not None:
             what = f"{node.name} is receiving a snapshot: {node.copy_percent} % done"
@@ -117,18 +131,37 @@ def find_upgrade_notes(status: Status) -> Iterator[Finding]:
         yield Finding("upgrade-not-finished", "note", what, remedy, "trimaran cluster upgrade finish")
 
 
+def _no_leader(outage: Outage, has_shards: bool) -> Finding:
+    remedy, cause = outage.remedy(has_shards=has_shards), outage.cause
+    if outage.is_majority_lost:
+        what = f"{cause}: no leader can be elected, and messages cannot be sent or received"
+        return Finding("no-majority", "critical", what, remedy, RECOVER_COMMAND if outage.holders else "")
+    if outage.missing_votes:
+        what = f"{cause}: messages cannot be sent or received until {outage.missing_votes} more can be reached"
+        return Finding("no-majority", "critical", what, remedy)
+    what = f"There is no leader, {f'and {cause}' if cause else 'although all nodes are reachable'}"
+    return Finding("no-leader", "critical", f"{what}: messages cannot be sent or received", remedy)
+
+
+def _find_unusable_leader(
+    nodes: list[NodeStatus], shard: ShardStatus, reports: Mapping[str, Report]
+) -> Iterator[Finding]:
+    """This node's replica knows a leader, but this gateway knows none that accepts requests."""
+    leader = next((node for node in nodes if node.name == shard.leader), None)
+    if leader is not None and (leader.name in reports or leader.trouble is not None):
+        state = "does not accept requests" if leader.reachable else "cannot be reached from this node"
+        what = f"The leader {leader.name} {state}: messages cannot be sent or received"
+        cause = f"{leader.name}: {leader.trouble}. " if leader.trouble else ""
+        yield Finding("no-leader", "critical", what, f"{cause}If this persists, check the log of {leader.name}.")
+    yield from _find_unreachable(nodes, shard)
+
+
 def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
     unreachable = [node for node in nodes if not node.reachable]
     voters = [node for node in nodes if node.role == "voter"]
     reachable, needed = sum(node.reachable for node in voters), len(voters) // 2 + 1
-    if reachable < needed and shard.leader is not None and shard.trouble is None:
-        return  # the gateway is still connecting, and its replica has a quorum: report nothing
-    if not unreachable:
-        if nodes and shard.leader is None:
-            what = "There is no leader, although all nodes are reachable: messages cannot be sent or received"
-            remedy = "An election takes less than a second. If this persists, check the logs for peer errors."
-            yield Finding("no-leader", "critical", what, remedy)
-        return
+    if not unreachable or (reachable < needed and shard.trouble is None):
+        return  # in the second case the gateway is still connecting, and its replica has a quorum
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)
     remedy = f"Start any stopped node, and check its log for the cause.{causes}"

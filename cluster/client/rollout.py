@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.client.router import READING_MAP, ShardRouter
 from trimaran.cluster.client.shard_problems import settled_replicas
 from trimaran.cluster.raft.names import node_of
 
@@ -28,12 +28,21 @@ def find_unready_replicas(router: ShardRouter, node: str) -> list[UnreadyReplica
     may be the remedy.
     """
     if router.is_map_outdated:
-        return [UnreadyReplica("this node is reading the shard map")]
+        return [UnreadyReplica(READING_MAP)]
     return [
-        UnreadyReplica(f"shard {shard}: {trouble}", client.leader_report() is not None)
-        for shard, client in sorted(router.data_shards.items())
+        UnreadyReplica(f"shard {shard}: {trouble}", router.data_shards[shard].leader_report() is not None)
+        for shard, name in settled_on(router, node)
+        if (trouble := router.data_shards[shard].unready_reason(name)) is not None
+    ]
+
+
+def settled_on(router: ShardRouter, node: str) -> list[tuple[int, str]]:
+    """Return the shard and the name of each data replica of `node` that no change is adding or removing."""
+    return [
+        (shard, name)
+        for shard in sorted(router.data_shards)
         for name in settled_replicas(router.shard_map, shard)
-        if node_of(name) == node and (trouble := client.unready_reason(name)) is not None
+        if node_of(name) == node
     ]
 
 

@@ -25,10 +25,18 @@ from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.gathering import Gathering, RefusedError, all_of, is_gathered
 from trimaran.cluster.client.merging import NO_BLOCK
+from trimaran.cluster.client.outage import Outage
+from trimaran.cluster.client.own_replicas import OwnReplicas
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.client.shard_problems import find_change_notes, find_shard_problems, settled_replicas
+from trimaran.cluster.client.shard_problems import (
+    ShardReports,
+    find_change_notes,
+    find_outage,
+    find_shard_problems,
+    settled_replicas,
+)
 from trimaran.cluster.client.status import ShardStatus, Status
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse, Report
@@ -51,6 +59,7 @@ RETRY_S = (0.05, 0.8)
 """Initial and maximum delay before an operation that was answered `MOVED` is retried, unless a new map arrives."""
 SIDE_TIMEOUT_MS = 2000
 """Timeout for reading the map, and for the requests to data shards that may fail without failing the client's."""
+READING_MAP = "this node is reading the shard map"
 STILL_MOVING = "the queue is moving to another shard, which took too long"
 
 _MOVED: Reply[Any] = Reply(Refused(MOVED), NO_BLOCK)
@@ -58,6 +67,9 @@ _MOVED: Reply[Any] = Reply(Refused(MOVED), NO_BLOCK)
 
 class ShardRouter(ClusterClient):
     """Connects one gateway to all shards."""
+
+    _has_read_map = False
+    """Whether this gateway has once had a current map, while its node's replica of shard 0 was ready."""
 
     def __init__(
         self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[WatchedCertificates] = ()
@@ -69,6 +81,7 @@ class ShardRouter(ClusterClient):
         """The latest known map, with the addresses of the nodes."""
         self.routes = Routes(())
         self.data_shards: dict[int, DataShardClient] = {}
+        self.own_history = OwnReplicas(node)
         self._map_changed = asyncio.Event()
         self._fetching: asyncio.Task[None] | None = None
 
@@ -109,6 +122,11 @@ class ShardRouter(ClusterClient):
         """Whether a replica of shard 0 reports a map that this gateway has not read yet."""
         return any(report.map_version > self.shard_map.version for report in self.reports().values())
 
+    @property
+    def is_reading_first_map(self) -> bool:
+        """Whether this gateway has just started, and does not know yet which replicas its node should have."""
+        return not self._has_read_map and self.is_map_outdated
+
     async def read_map(self, *, timeout_ms: int) -> ShardMap:
         """Return the current map from the leader of shard 0. Raises `ClusterError`."""
         outcome = (await self.submit_to(0, GetShardMap(), timeout_ms=timeout_ms)).outcome
@@ -146,9 +164,13 @@ class ShardRouter(ClusterClient):
             self.data_shards[shard].follow(addresses | {name: f"{folder}/{socket_name(name)}" for name in local})
 
     def _connect(self, shard: int) -> DataShardClient:
-        return DataShardClient(self._node, shard, self._links.cluster, self._tls, self.submit)
+        observe = self.own_history.on_report
+        return DataShardClient(self._node, shard, self._links.cluster, self._tls, self.submit, observe)
 
     def _on_report(self, name: str, report: Report) -> None:
+        self.own_history.on_report(name, report)  # the copies of the first split follow shard 0
+        if not self._has_read_map and name == self._node and report.trouble is None:
+            self._has_read_map = not self.is_map_outdated
         if not report.map_version:
             return
         if report.map_version > self.shard_map.version and (self._fetching is None or self._fetching.done()):
@@ -338,8 +360,19 @@ class ShardRouter(ClusterClient):
         replicas = client.replicas_by_node(self.layout.group(shard), settled_replicas(self.shard_map, shard))
         return replace(client.shard_status(), replicas=replicas)
 
+    def _shard_reports(self) -> ShardReports:
+        return {shard: self.client_of(shard).reports_by_node() for shard in (0, *self.data_shards)}
+
+    def outage_of(self, shard: int) -> Outage:
+        """Describe the voters of a shard that has no leader."""
+        return find_outage(self._read_status(), shard, self._shard_reports())
+
     def _find_problems(self, status: Status) -> list[Finding]:
-        return [*super()._find_problems(status), *find_shard_problems(status, self.shard_map)]
+        found = [*super()._find_problems(status), *find_shard_problems(status, self.shard_map, self._shard_reports())]
+        if self.is_reading_first_map:
+            what, remedy = f"{self._node}: {READING_MAP}", "Do not stop another node meanwhile."
+            found.append(Finding("node-unfit", "warning", what, remedy, node=self._node))
+        return found
 
     def _find_notes(self, status: Status) -> list[Finding]:
         return [*super()._find_notes(status), *find_change_notes(self.shard_map)]

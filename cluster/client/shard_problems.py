@@ -2,17 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
 
-from trimaran.cluster.client.problems import BEHIND_ENTRIES, Finding
+from trimaran.cluster.client.full_stores import find_full_stores
+from trimaran.cluster.client.outage import Outage
+from trimaran.cluster.client.problems import BEHIND_ENTRIES, RECOVER_COMMAND, Finding
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
 from trimaran.storage.records.shards import ShardMap
 
 COMMAND = "trimaran shards"
 
+ShardReports = Mapping[int, Mapping[str, Report]]
+"""The latest reports of the replicas, by shard and node."""
 
-def find_shard_problems(status: Status, shard_map: ShardMap) -> Iterator[Finding]:
+
+def find_outage(status: Status, shard: int, reports: ShardReports) -> Outage:
+    """Describe the voters of a shard that has no leader."""
+    directory = Outage.of(0, status.nodes, reports.get(0, {}))
+    if shard == 0:
+        return directory
+    blank_nodes = [name for name, state in directory.states.items() if state == "new"]
+    return Outage.of(shard, status.replicas_of(shard), reports.get(shard, {}), blank_nodes)
+
+
+def find_shard_problems(
+    status: Status, shard_map: ShardMap, reports: ShardReports = MappingProxyType({})
+) -> Iterator[Finding]:
     """Yield findings for data shards that are unavailable or lack a healthy replica."""
     running, at_risk = {node.name for node in status.nodes if node.reachable}, list[int]()
     for shard in status.shards[1:]:
@@ -20,8 +38,9 @@ def find_shard_problems(status: Status, shard_map: ShardMap) -> Iterator[Finding
         replicas = [each for each in status.replicas_of(shard.shard) if each.name in settled]
         unreachable = [each.name for each in replicas if not each.reachable]
         if shard.leader is None:
-            yield _unavailable(shard, unreachable)
+            yield _unavailable(find_outage(status, shard.shard, reports), running, status.shards[0].leader is not None)
             continue
+        yield from find_full_stores(shard, replicas, reports.get(shard.shard, {}))
         for replica in replicas:
             if replica.name in running:  # a node that is down has its own finding
                 yield from _find_unready(shard, replica)
@@ -56,13 +75,15 @@ def settled_replicas(shard_map: ShardMap, shard: int) -> list[str]:
     return [name for name in replicas if node_of(name) != change.task.leaving]
 
 
-def _unavailable(shard: ShardStatus, unreachable: list[str]) -> Finding:
-    what = f"Shard {shard.shard} has no leader: its queues cannot send or receive messages"
-    remedy = "An election takes less than a second. If this persists, check the logs of the shard's nodes."
-    if unreachable:
-        remedy = f"Its replicas on {', '.join(unreachable)} cannot be reached. Start those nodes, and check their logs."
+def _unavailable(outage: Outage, running: set[str], is_directory_up: bool) -> Finding:
+    what = f"Shard {outage.shard} has no leader: its queues cannot send or receive messages"
+    remedy = f"Of its replicas, {outage.cause}. " if outage.cause else ""
+    remedy += outage.remedy(running)
+    if outage.missing_votes and not is_directory_up:
+        remedy += " Bring back shard 0 first."
     remedy += " Its queues may be missing from lists and metrics meanwhile, but they are not deleted."
-    return Finding(f"shard-{shard.shard}-unavailable", "critical", what, remedy, COMMAND)
+    command = RECOVER_COMMAND if outage.is_majority_lost and outage.holders else COMMAND
+    return Finding(f"shard-{outage.shard}-unavailable", "critical", what, remedy, command)
 
 
 def _find_unready(shard: ShardStatus, replica: NodeStatus) -> Iterator[Finding]:
@@ -70,7 +91,7 @@ def _find_unready(shard: ShardStatus, replica: NodeStatus) -> Iterator[Finding]:
     if not replica.reachable:
         state = "unreachable"
         remedy = f"Check the log of {node}, and that the other nodes can reach its shard ports."
-    elif replica.trouble is not None:
+    elif replica.not_ready_reason is not None:
         state = f"not ready: {replica.trouble}"
         remedy = f"If it does not recover within a few minutes, check the log of {node}."
     elif behind > BEHIND_ENTRIES:

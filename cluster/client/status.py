@@ -24,7 +24,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     receives a snapshot. The member itself reports `scrub` and `trouble`, the reason why it is not ready or its disk is
     full, or null if it is healthy. For an unreachable member, `trouble` is the connection error, if known. `release` is
     the version that the member runs, and `level_max` is the highest level that this version supports. Both are null
-    while the member is not connected.
+    while the member is not connected. `shortage` is present while it is out of space, and names the limit.
     """
 
     name: str
@@ -37,6 +37,12 @@ class NodeStatus(msgspec.Struct, frozen=True):
     trouble: str | None = None
     release: str | None = None
     level_max: int | None = None
+    shortage: str | UnsetType = UNSET
+
+    @property
+    def not_ready_reason(self) -> str | None:
+        """`trouble`, unless the member is only out of space."""
+        return None if self.trouble == self.shortage else self.trouble
 
 
 class ShardStatus(msgspec.Struct, frozen=True):
@@ -78,6 +84,15 @@ class Status(msgspec.Struct, frozen=True):
         found = next((each.replicas for each in self.shards if each.shard == shard), UNSET)
         return self.nodes if shard == 0 else [] if found is UNSET else found
 
+    def unready_shards(self, node: str) -> list[int]:
+        """Return the data shards in which `node` has a voting replica that is unreachable or not ready."""
+        return [
+            shard.shard
+            for shard in self.shards[1:]
+            for each in self.replicas_of(shard.shard)
+            if (each.name, each.role) == (node, "voter") and (not each.reachable or each.not_ready_reason is not None)
+        ]
+
     def not_ready_for(self, level: int) -> list[str]:
         """Return the members that are unreachable, or whose release does not support `level`."""
         return [node.name for node in self.nodes if not node.reachable or (node.level_max or 0) < level]
@@ -108,6 +123,7 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
         trouble,
         report.release if report is not None else None,
         report.level_max if report is not None else None,
+        (report and report.shortage) or UNSET,
     )
 
 

@@ -40,7 +40,11 @@ from flapping when several disks hover around the limit.
 ELECTION_DELAY_S = 0.1
 """Extra election delay of a replica without space. It lets a replica with space and a complete log win first."""
 
-REMEDY = "Drain queues, or give the node more disk. Messages are refused while most nodes lack free space."
+DISK_REMEDY = "Receive and ack messages, purge a queue that is expendable, or free up or add disk space."
+SIZE_LIMIT_REMEDY = (
+    "Receive and ack messages, purge a queue that is expendable, or raise --store-bytes-max and restart the nodes one "
+    "at a time."
+)
 
 _log = structlog.get_logger()
 
@@ -82,6 +86,8 @@ class ClusterDiskSpace:
         self.reserve_bytes = reserve_bytes
         self.has_local_space = True
         """Whether this replica has enough free space."""
+        self.size_limit: int | None = None
+        """The store's size limit, if that leaves less space than the disk does."""
         self._since_s = 0.0
         self._peers: dict[str, bool] = {}
         self._recovered_s: dict[str, float] = {}
@@ -94,13 +100,25 @@ class ClusterDiskSpace:
         """Extra delay before this replica starts an election."""
         return 0.0 if self.has_local_space else ELECTION_DELAY_S
 
-    def measured(self, free_bytes: int, now_s: float) -> None:
-        """Record how many bytes are free for this replica's store."""
+    @property
+    def shortage(self) -> str | None:
+        """A sentence that names the limit which this replica has reached, or None if it has enough free space."""
+        if self.has_local_space:
+            return None
+        reserve = f"less than --disk-reserve-bytes ({self.reserve_bytes} bytes) is left"
+        if self.size_limit is None:
+            return f"the disk is full: {reserve}"
+        return f"the store is full: of --store-bytes-max ({self.size_limit} bytes), {reserve}"
+
+    def measured(self, free_bytes: int, now_s: float, size_limit: int | None = None) -> None:
+        """Record how many bytes are free for this replica's store. See `Store.size_limit`."""
         had_space, self.has_local_space = self.has_local_space, free_bytes >= self.reserve_bytes
+        self.size_limit = size_limit
         if had_space is not self.has_local_space:
             self._since_s = now_s
             if had_space:
-                _log.warning("this node's disk is full", free_bytes=free_bytes, remedy=REMEDY)
+                part, remedy = ("disk", DISK_REMEDY) if size_limit is None else ("store", SIZE_LIMIT_REMEDY)
+                _log.warning(f"this node's {part} is full", free_bytes=free_bytes, cause=self.shortage, remedy=remedy)
             else:
                 _log.info("this node's disk has free space again", free_bytes=free_bytes)
 

@@ -74,7 +74,7 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
     if hello.name in local.removed and (is_same or hello.blank):
         return Refusal(
             f"{hello.name} was removed from this cluster, and its name cannot be reused: stop the node; to reuse its "
-            "machine, add it under a new name with an empty data directory",
+            "machine, move its data aside, and add it under a new name with an empty data directory",
             removed=True,
         )
     if hello.role == "replica":
@@ -124,15 +124,14 @@ def _refuse_other_cluster(hello: Hello, local: LocalView) -> Refusal:
     if hello.name in local.removed:
         return Refusal(
             f"{hello.name} is in a different cluster from {local.node}; if it was left behind when this cluster "
-            "was recovered by force, it cannot rejoin: empty its data directory, and add it under a new name"
+            "was recovered by force, it cannot rejoin: move its data aside, and add it empty under a new name"
         )
     if hello.blank and local.is_blank:
         return Refusal(
-            f"{hello.name} and {local.node} are both new, but were started with different --peers: stop them, empty "
-            "their data directories, and restart them with the same --peers"
+            f"{hello.name} and {local.node} are both new, but were started with different --peers: if the cluster "
+            "has never run, stop these two, move their data directories aside, and restart them with the same --peers"
         )
     return Refusal(
-        f"{hello.name} and {local.node} belong to different clusters, so one of them has the wrong data directory: "
-        "restart that node with its data from this cluster, or with an empty data directory to copy the data from the "
-        "other nodes"
+        f"{hello.name} and {local.node} belong to different clusters: restart the wrong one with its own data, or, if "
+        "the others serve every shard, move its data aside and use an empty data directory"
     )

@@ -158,6 +158,10 @@ class Peers:
         """Return the hellos of the replicas with an outbound connection."""
         return [connection.peer for connection in self._dialled.values() if connection.peer]
 
+    def latest_hellos(self) -> list[Hello]:
+        """Return the hellos of the reachable replicas. A second hello arrives only on the inbound connection."""
+        return [each.peer for name, each in self._inbound.items() if each.peer and self.reachable(name)]
+
     def data(self) -> dict[str, str]:
         """Return the store ID of each replica with an outbound connection."""
         return {name: connection.peer.data for name, connection in self._dialled.items() if connection.peer}

@@ -122,6 +122,16 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     notices: list[Notice] = []
 
 
+StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]
+"""How much of its shard's data a replica has.
+
+intact: all of it, as far as it can tell. behind: all that it has acknowledged, and it is catching up. damaged: it is
+waiting for a repair. In the other states it cannot vote in an existing cluster. partial: it started empty or lost
+entries, and no leader has admitted it yet. empty: the same, but without any entry. new: it has no entry, and no record
+that its cluster was founded. unusable: its store does not open.
+"""
+
+
 class Report(msgspec.Struct, array_like=True, frozen=True):
     """A replica's status, which it sends to gateways on every change and periodically.
 
@@ -137,6 +147,10 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     map_version: in shard 0, the version of the applied shard map.
     sealed: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
     snapshot_error: the latest failure of the snapshot transfer that it is retrying, or None.
+    store_state: None from releases up to 0.2.0. So is is_at_size_limit: whether a `shortage` is due to the store's
+    size limit, and not to the disk.
+    blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
+    cannot connect between a blank node and any other, so they learn of each other only from these.
     """
 
     node: str
@@ -162,6 +176,10 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     map_version: int = 0
     sealed: tuple[int, str] | None = None
     snapshot_error: str | None = None
+    store_state: StoreState | None = None
+    is_at_size_limit: bool | None = None
+    blank_peers: list[str] = []
+    initialized_peers: list[str] = []
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):

@@ -165,8 +165,8 @@ class Handshake:
         _log.error("disconnecting peer: its log or term conflicts with ours", peer=node, cause=cause)
         refusal = Refusal(
             f"{node} and {self._node} have conflicting histories ({cause}), so one of them may be using outdated "
-            "data or the data of another cluster: stop that node, then restart it with its own data, or with an "
-            "empty data directory so that it catches up from the others"
+            "data or that of another cluster: restart it with its own data, or, if the others serve every shard, move "
+            "its data aside and use an empty data directory"
         )
         self._conflicts[node] = self._hellos[node].data, refusal
         self._peers().refuse(node, refusal.detail)

@@ -68,7 +68,8 @@ def read(directory: Path) -> Identity:
     except OSError as error:
         raise IdentityError(f"{path} cannot be used: {error.strerror}") from error
     except msgspec.MsgspecError as error:
-        raise IdentityError(f"{path} is damaged: {error}; restore it, or start with an empty directory") from error
+        remedy = "restore it, or if the other nodes serve every shard, move the data aside and start empty"
+        raise IdentityError(f"{path} is damaged: {error}; {remedy}") from error
 
 
 def initial_identity(node: str, peers: Mapping[str, str]) -> Identity:

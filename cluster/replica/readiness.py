@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from trimaran.cluster.network.wire import StoreState
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.staleness import Staleness
 
 BEHIND_ENTRIES_MAX = 1000
 """Maximum number of committed but unapplied entries on a ready replica."""
+NO_LEADER = "no leader is known"
 
 
 def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *, is_migrating: bool) -> str | None:
@@ -18,24 +20,41 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         return f"this replica is damaged and is waiting to be repaired from the other nodes: {damage}"
     if engine.leader is not None and engine.snapshot_error is not None:
         return engine.snapshot_error
-    if engine.is_lost and shard_of(engine.name):
-        return "this replica started empty and is catching up from the other replicas"
     if engine.is_lost:
-        return "this replica was reset after damage and is catching up from the other nodes"
+        cause = "started empty" if shard_of(engine.name) else "was reset after damage"
+        state = "waiting for a leader" if engine.leader is None else "catching up from the other replicas"
+        return f"this replica {cause} and is {state}"
     if engine.leader is None and not engine.is_trusted and engine.initialized_peers:
+        peers = ", ".join(engine.initialized_peers)
         return (
-            f"{engine.name} "
-            f"is empty and is waiting for a leader of the cluster of {', '.join(engine.initialized_peers)}: start "
-            "more nodes of that cluster, or, if its data is obsolete, stop all nodes and empty their data directories"
+            f"{engine.name} is empty and is waiting for a leader of the cluster of {peers}: keep the data of {peers}, "
+            "which may be the last copy, and start any stopped node. If a majority of the nodes has lost its data, "
+            f"use trimaran recover on {peers}"
         )
     if engine.leader is None:
-        return "no leader is known"
+        return NO_LEADER
     if not engine.is_trusted:  # stopping another node now would leave the cluster without a majority
         return "this replica started empty and cannot vote until it has caught up"
     if engine.needs_snapshot:
         return "this replica is catching up from a snapshot"
-    if not staleness.has_caught_up or staleness.commit_index - engine.applied_index > BEHIND_ENTRIES_MAX:
+    if _is_behind(engine, staleness):
         return "this replica is catching up"
     if is_migrating:
         return "the store was migrated, and the replicas have not agreed on one state yet"
     return None
+
+
+def store_state(engine: Engine, damage: str | None, staleness: Staleness) -> StoreState:
+    """Return how much of its shard's data the replica has. Does not read the store."""
+    if engine.last_index <= 1:
+        return "empty" if engine.is_lost else "new"
+    if not engine.is_trusted:
+        return "partial"
+    if damage is not None:
+        return "damaged"
+    is_behind = engine.needs_snapshot or (engine.leader is not None and _is_behind(engine, staleness))
+    return "behind" if is_behind else "intact"
+
+
+def _is_behind(engine: Engine, staleness: Staleness) -> bool:
+    return not staleness.has_caught_up or staleness.commit_index - engine.applied_index > BEHIND_ENTRIES_MAX

@@ -74,10 +74,7 @@ class NotRecoverableError(Exception):
 def summarize(store: Store, founders: Membership) -> StoreSummary:
     """Summarize a store without changing it. Raises `NotRecoverableError`."""
     if store.last_index <= 1:
-        raise NotRecoverableError(
-            "its log is empty: recover another node; if every node's log is empty, nothing was ever "
-            "acknowledged, and all nodes can start again with empty data directories"
-        )
+        raise NotRecoverableError("its log is empty: recover another node, or if no node has a log, restore a backup")
     adopted = store.meta(ADOPTED_META)
     if adopted is not None:
         founders = msgspec.structs.replace(founders, cluster=adopted.decode())

@@ -40,7 +40,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.backup_source import BackupSource
 from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
-from trimaran.cluster.replica.readiness import not_ready_reason
+from trimaran.cluster.replica.readiness import not_ready_reason, store_state
 from trimaran.cluster.replica.reporting import member_reports, shard_metrics
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED, ResetPoll
 from trimaran.cluster.replica.scrub import Scrub, ScrubCounters, ScrubSettings
@@ -419,7 +419,7 @@ class Replica:
     def _poll_clock_and_disk(self, now_s: float) -> None:
         self._polled_s = now_s
         free_bytes = self._store.available_bytes()
-        self._disk_space.measured(free_bytes, now_s)
+        self._disk_space.measured(free_bytes, now_s, self._store.size_limit)
         self.engine.is_low_on_space = free_bytes < 2 * self._disk_space.reserve_bytes
         if self.engine.is_leader:
             self.clock.record_wall_clock(self.name, self._wall_ms())
@@ -547,9 +547,7 @@ class Replica:
             is_removed=engine.is_removed,
             scrub=self.scrub.counters.report(self.scrub.disagreement, health.damaged_nodes),
             access_index=self._access_index,
-            shortage=None
-            if disk_space.has_local_space
-            else f"the disk is full: less than {disk_space.reserve_bytes} bytes are free for this node's store",
+            shortage=disk_space.shortage,
             release=__version__,
             level=self._levels.level,
             level_max=self._levels.level_max,
@@ -557,6 +555,8 @@ class Replica:
             map_version=self.shard_map.version,
             sealed=(engine.last_index, engine.data_id) if engine.is_sealed else None,
             snapshot_error=engine.snapshot_error,
+            store_state=store_state(engine, health.cause, self._staleness),
+            is_at_size_limit=disk_space.size_limit is not None,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

@@ -377,5 +377,9 @@ class Store(State, Protocol):
         full.
         """
 
+    @property
+    def size_limit(self) -> int | None:
+        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
+
     def close(self) -> None:
         """Close the files, discarding uncommitted changes."""

@@ -31,6 +31,8 @@ class DiskSpace:
         self._bytes_max, self._segment_bytes = bytes_max, segment_bytes
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
+        self.size_limit: int | None = None
+        """See `Store.size_limit`."""
         self._removal: BackgroundTask[None] | None = None
         """The task that deletes a damaged store which was set aside."""
 
@@ -71,6 +73,7 @@ class DiskSpace:
         else:
             # On a copy-on-write file system, overwriting a preallocated file needs its size again before any is freed.
             disk_bytes -= spare - surplus + SPARES * self._segment_bytes
+        self.size_limit = self._bytes_max if self._bytes_max - used <= disk_bytes else None
         return min(self._bytes_max - used, disk_bytes) + spare
 
     def _remove_damaged_store_if_needed(self, disk_bytes: int) -> None:

@@ -437,6 +437,11 @@ class DiskStore:
         """Estimate how many more bytes fit (`DiskSpace.available_bytes`)."""
         return self._space.available_bytes()
 
+    @property
+    def size_limit(self) -> int | None:
+        """See `Store.size_limit`."""
+        return self._space.size_limit
+
     # --- scrubbing ----------------------------------------------------------------------------------------------------
 
     @_fail_stop

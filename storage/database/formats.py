@@ -35,8 +35,8 @@ class OlderFormatError(UnusableError):
 
     def __init__(self, found: int) -> None:
         super().__init__(
-            f"the store has format {found}, which this release can neither open nor migrate: empty the directory, "
-            "and the replica will receive a snapshot from its peers"
+            f"the store has format {found}, which this release can neither open nor migrate: run it with the release "
+            "that wrote it. Only if the other nodes serve without it, move it aside to copy the data from them"
         )
 
 

@@ -334,6 +334,11 @@ class MemoryStore:
         """Estimate how many more bytes fit."""
         return self._bytes_max - self._used_bytes
 
+    @property
+    def size_limit(self) -> int | None:
+        """See `Store.size_limit`."""
+        return self._bytes_max
+
     def close(self) -> None:
         """Reject further writes. Committed changes are checkpointed; others are discarded."""
         if not self._gone and not self._writing:

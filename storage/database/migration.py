@@ -228,7 +228,7 @@ class _Migration:
         if (available := free_bytes(directory)) < needed_bytes:
             raise UnusableError(
                 f"migrating {self._path} needs {needed_bytes} more bytes, but only {available} are free: free some "
-                "space, or empty the directory so that the replica receives a snapshot from its peers"
+                "space, or move the data directory to a larger disk"
             )
 
     def _convert(self, old: _OldStore, state: LmdbState) -> None:

@@ -42,6 +42,10 @@ async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: 
 
         await eventually(is_unready, "the node says that it has no room")
         assert (await cluster.call("n1", "GET", "/readyz"))[0] == 200, "consumers must still find it"
+        limit = f"--store-bytes-max ({64 * MIB} bytes)"
+        assert limit in (await cluster.call("n1", "POST", "/v1/queues/q/messages", batch))[1]["detail"]
+        (found,) = (await cluster.ok("n1", "GET", "/v1/problems"))["problems"]
+        assert (found["code"], found["severity"], limit in found["what"]) == ("store-full", "critical", True)
         received = 0
         while received < sent:
             messages = (await cluster.ok("n1", "POST", "/v1/queues/q/receive", {"max": 100}))["messages"]

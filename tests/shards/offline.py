@@ -96,7 +96,7 @@ class OfflineRouter(ShardRouter):
         client._links._keep_connected = _never_dial
         return client
 
-    def _on_report(self, name: str, report: wire.Report) -> None:
+    async def _fetch_map(self) -> None:
         """Leave it to the test to `adopt` a map."""
 
     def report_all(self, shard: int, **fields: Any) -> None:
@@ -113,6 +113,7 @@ class OfflineRouter(ShardRouter):
         link.connection = link.connection or _Connection(self, shard, name)
         link.report, link.heard_s = replace(healthy, **fields), inf
         links._on_report(name, link.report)
+        links._after_report(name, link.report)
 
     def stop(self, *names: str) -> None:
         """Disconnect some replicas."""

@@ -22,7 +22,7 @@ from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import View, draw
 from trimaran.cluster.client.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
 from trimaran.cluster.network.wire import ResyncRequest, ScrubReport, ScrubRequest
-from trimaran.node.gateway import _state
+from trimaran.node.service_state import ServiceState
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.search import FailingSchedule
 from trimaran.storage.operations.shards.operations import BeginSplit, EndSplit, Fence
@@ -117,7 +117,8 @@ async def test_outage_of_a_shard_is_named_and_leaves_the_node_ready(sharded: Sha
     listed = await ask(node, "GET", "/v1/queues?consistency=local")
     assert [each["queue"] for each in listed["queues"]] == ["billing", "shop"]
     assert listed.headers["Trimaran-Staleness-Ms"] == "unknown"
-    assert _state(router) == "ready: leader; leads data shards: 1; shard 2: this node's replica does not respond"
+    status_line = "ready: leader; leads data shards: 1; shard 2: this node's replica does not respond"
+    assert ServiceState(router).read() == (True, status_line)
     readings = Readings(lambda path: None)
     readings.cluster = (await ask(node, "GET", "/v1/cluster")).document
     readings.problems = {"problems": [], "more": {}}

@@ -24,8 +24,10 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     print_table,
 )
+from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
 from trimaran.cli.upgrade import may_stop, upgrade
 
+IN_SYNC = "in sync"
 POLL_S = 0.2
 PROGRESS_S = 2.0
 """Interval between progress lines."""
@@ -76,7 +78,7 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_json(response)
     else:
         print_line(f"cluster {response['cluster']}, as {response['node']} sees it")
-        rows = ([n["name"], n["address"], n["role"], n["reachable"], _progress(response, n)] for n in nodes)
+        rows = ([n["name"], n["address"], n["role"], n["reachable"], _log_state(response, n)] for n in nodes)
         print_table(("node", "address", "role", "reachable", "log"), rows)
         columns = ("shard", "leader", "term", "commit_index", "applied_index")
         rows = ([shard.get(column) for column in columns] for shard in shards)
@@ -221,8 +223,8 @@ def _add(client: Client, name: str, address: str, until_s: float) -> dict[str, A
 def _is_permanent_learner(response: dict[str, Any], node: dict[str, Any], needed_index: int) -> bool:
     """Whether a learner has caught up, but will not be promoted because there are enough voters."""
     voters = sum(each["role"] == "voter" for each in response["nodes"])
-    is_ready = node["reachable"] and node["trouble"] is None and node["copy_percent"] is None
-    return bool(voters >= VOTERS_MAX and is_ready and (node["held_index"] or 0) >= needed_index)
+    has_space = node["trouble"] is None
+    return bool(voters >= VOTERS_MAX and is_ready(node) and has_space and (node["held_index"] or 0) >= needed_index)
 
 
 def _state(response: dict[str, Any], node: dict[str, Any]) -> str:
@@ -234,6 +236,20 @@ def _state(response: dict[str, Any], node: dict[str, Any]) -> str:
     return f"is catching up: {_progress(response, node)}"
 
 
+def _log_state(response: dict[str, Any], node: dict[str, Any]) -> str:
+    """Describe a member's progress. It is in sync only if it is ready, and so are its replicas of data shards."""
+    progress = _progress(response, node)
+    unready = [
+        str(shard)
+        for shard, replicas in replicas_by_shard(response).items()
+        for each in replicas
+        if each["name"] == node["name"] and (each["role"] == "voter" or not shard) and not is_ready(each)
+    ]
+    if progress != IN_SYNC or not unready:
+        return progress
+    return "not ready" if unready[0] == "0" else f"not ready in shard {', '.join(unready)}"
+
+
 def _progress(response: dict[str, Any], node: dict[str, Any]) -> str:
     """Describe how far a member has caught up, according to the leader."""
     if node["copy_percent"] is not None:
@@ -241,7 +257,7 @@ def _progress(response: dict[str, Any], node: dict[str, Any]) -> str:
     commit_index, held_index = response["shards"][0]["commit_index"], node["held_index"]
     if held_index is None or not node["reachable"]:
         return "unknown"
-    return "in sync" if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"
+    return IN_SYNC if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"
 
 
 def _removed(name: str) -> str:

@@ -25,7 +25,7 @@ from trimaran.cli.terminal.output import (
     printable,
 )
 from trimaran.cli.terminal.prompt import Yes, confirm
-from trimaran.cli.terminal.replicas import in_shard, leader_of, replicas_by_shard
+from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 
 POLL_S = 0.1
 PROGRESS_S = 2.0
@@ -134,6 +134,9 @@ def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: i
         )
     if needed_index is None or leader_of(cluster, shard) is None:
         return [in_shard(shard, "no leader is known")]
+    # If sends are refused already, a full node is as good as any, and a restart with a higher limit is the remedy.
+    if 2 * sum("shortage" in node for node in voters) >= len(voters):
+        others = [node | {"trouble": None} if is_ready(node) else node for node in others]
     reasons = [f"{node['name']} {reason}" for node in others if (reason := _not_ready_reason(node, needed_index))]
     return [in_shard(shard, reason) for reason in reasons] if len(others) - len(reasons) < majority else []
 

@@ -21,8 +21,6 @@ from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import track_start_times
 from trimaran.cluster.client.client import ClusterClient
-from trimaran.cluster.client.errors import NO_SHARD
-from trimaran.cluster.client.rollout import find_unready_replicas
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
@@ -42,6 +40,7 @@ from trimaran.node.config import Config
 from trimaran.node.notify import report_state
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
+from trimaran.node.service_state import ServiceState
 
 FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
@@ -107,7 +106,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     if config.gateways > 1:
         tasks.append(forever(report_periodically(client, server.meter)))
     if gateway.state_descriptor is not None:
-        tasks.append(forever(report_state(gateway.state_descriptor, gateway.number, lambda: _state(client))))
+        tasks.append(forever(report_state(gateway.state_descriptor, gateway.number, ServiceState(client).read)))
     _log.info("gateway started", http=config.http)
     stopped = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -118,21 +117,6 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
         task.cancel()
     await client.close()
     _log.info("gateway stopped")
-
-
-def _state(client: ShardRouter) -> str | None:
-    """Describe the node's state for `systemctl status`, or return None while its shard does not respond."""
-    status = client.status()
-    shard = status.shards[0]
-    if shard.trouble == NO_SHARD:
-        return None
-    if shard.trouble is not None:
-        return f"not ready: {shard.trouble}"
-    role = "leader" if shard.leader == status.node else f"follower of {shard.leader}"
-    led = [str(each.shard) for each in status.shards[1:] if each.leader == status.node]
-    details = [f"leads data shards: {', '.join(led)}" if led else None, shard.shortage]
-    details += [each.trouble for each in find_unready_replicas(client, status.node)]
-    return "; ".join([f"ready: {role}", *filter(None, details)])
 
 
 async def _stop_at_access_key(client: ClusterClient, config: Config) -> None:

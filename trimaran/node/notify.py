@@ -1,8 +1,6 @@
 """Reports a node's state to systemd, for units with `Type=notify`.
 
-A node counts as started when its store is open and all its ports are listening, **with or without a quorum**. Otherwise
-`systemctl start` on the first node would wait for nodes that the operator starts only afterwards. The status line says
-whether the node is ready to serve.
+`trimaran.node.service_state` decides when a node counts as started. The status line says whether it is ready to serve.
 
 systemd accepts notifications only from the main process by default, so gateways report to the supervisor.
 """
@@ -14,16 +12,26 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
 import structlog
 
 STARTING_INTERVAL_S, INTERVAL_S = 0.1, 1.0
-"""How often a gateway checks the node's state, before and after the shard's first report."""
+"""How often a gateway checks the node's state, before and after the node has started."""
 REPORT_BYTES_MAX = 2048
 """Longer reports are cut, because systemd ignores a notification of more than 4 KiB."""
 SEND_TIMEOUT_S = 5.0
+_STARTING = "starting"
+"""Takes the place of the gateway's number in a report while the start is not complete."""
 
 _log = structlog.get_logger()
+
+
+class State(NamedTuple):
+    """Whether the node's start is complete, and the line for `systemctl status`."""
+
+    is_started: bool
+    status: str
 
 
 class Notifier:
@@ -55,10 +63,14 @@ class Notifier:
         number, _, state = self._reports.recv(REPORT_BYTES_MAX).decode(errors="ignore").partition(" ")
         if self._is_stopping:
             return
+        status = "STATUS=" + " ".join(state.split())
+        if number == _STARTING:
+            self._send(status)
+            return
         is_last = self._starting == {int(number)}
         self._starting.discard(int(number))
         if not self._starting:
-            self._send(("READY=1\n" if is_last else "") + "STATUS=" + " ".join(state.split()))
+            self._send(("READY=1\n" if is_last else "") + status)
 
     def _send(self, notification: str) -> None:
         try:
@@ -69,14 +81,14 @@ class Notifier:
             _log.warning("cannot notify the service manager", cause=error.strerror or str(error))
 
 
-async def report_state(descriptor: int, gateway: int, state: Callable[[], str | None]) -> None:
-    """A gateway's side: report each change of `state()`, which is None until the node has started."""
+async def report_state(descriptor: int, gateway: int, state: Callable[[], State | None]) -> None:
+    """A gateway's side: report each change of `state()`, which is None until the node's store is open."""
     os.set_blocking(descriptor, False)
     reported = None
     while True:
         current = state()
         if current is not None and current != reported:
             with suppress(OSError):  # the supervisor is busy or gone; the next round tries again
-                os.write(descriptor, f"{gateway} {current}".encode())
+                os.write(descriptor, f"{gateway if current.is_started else _STARTING} {current.status}".encode())
                 reported = current
-        await asyncio.sleep(STARTING_INTERVAL_S if reported is None else INTERVAL_S)
+        await asyncio.sleep(INTERVAL_S if reported is not None and reported.is_started else STARTING_INTERVAL_S)

@@ -26,7 +26,7 @@ def node_metrics(scrape: Scrape) -> Iterator[Metric]:
     named = {"node": status.node, "cluster": status.cluster, "version": __version__}
     yield gauge("trimaran_info", "The node's name, cluster and version.", named)
     yield from of_replicas(up_metrics)
-    is_ready = status.shards[0].trouble is None
+    is_ready = status.shards[0].trouble is None and not scrape.lacks_data
     yield gauge("trimaran_ready", "1 if this node is ready to serve, as GET /readyz reports.", value=is_ready)
     yield from by_shard(((each.shard, _leader(status, each)) for each in status.shards), is_labelled=scrape.is_sharded)
     yield gauge("trimaran_level", "The cluster's level. Finishing an upgrade raises it.", value=status.level)

@@ -22,6 +22,7 @@ from trimaran.api.native.submit import router_of
 from trimaran.api.overview.problems import Problems, find_problems, without_queues
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.missing_data import find_missing_data
 from trimaran.cluster.client.router import RETRY_S, ShardRouter
 from trimaran.cluster.client.status import ShardStatus, Status
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
@@ -71,6 +72,8 @@ class Scrape:
     routes: Routes
     change: ShardChangeOut | None
     """None in a cluster that has never planned a change of its shards."""
+    lacks_data: bool
+    """Whether the node lacks the data of one of its replicas of data shards."""
 
     @property
     def is_sharded(self) -> bool:
@@ -96,7 +99,8 @@ async def read_scrape(request: web.Request) -> Scrape:
     first.status = status.shards[0]
     first.scrub = next((node.scrub for node in status.nodes if node.name == status.node), None)
     change = describe_change(router) if router.shard_map.version else None
-    return Scrape(status, replicas, gateways, problems, router.routes, change)
+    lacks_data = bool(find_missing_data(router, status.node))
+    return Scrape(status, replicas, gateways, problems, router.routes, change, lacks_data)
 
 
 async def _read_replicas(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable
 
-from trimaran.api.aws.calls import Call, IdempotencyKey, different_shards
+from trimaran.api.aws.calls import Call, IdempotencyKey, different_shards, out_of_space
 from trimaran.api.aws.errors import AwsError, common, sns
 from trimaran.api.aws.sns.checks import invalid
 from trimaran.api.http.problem import quota_detail, upgrade_detail
@@ -91,9 +91,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sns("InvalidParameterException", upgrade_detail(refusal)),
     refusals.DIFFERENT_SHARDS: lambda refusal: sns("InvalidParameterException", different_shards(refusal)),
     refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
-    STORE_FULL: lambda _: sns(
-        "ThrottledException", "The cluster is out of disk space. Receive and delete messages first."
-    ),
+    STORE_FULL: lambda refusal: sns("ThrottledException", out_of_space(refusal)),
 }
 """The SNS error for each refusal code. Other codes are reported as an invalid parameter."""
 

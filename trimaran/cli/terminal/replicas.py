@@ -7,12 +7,19 @@ from typing import Any
 
 def replicas_by_shard(cluster: dict[str, Any]) -> dict[int, list[dict[str, Any]]]:
     """Return the replicas of each shard. Each has the name of its node."""
-    return {0: cluster["nodes"]} | {shard["shard"]: shard["replicas"] for shard in cluster.get("shards", [])[1:]}
+    data_shards = cluster.get("shards", [])[1:]
+    return {0: cluster["nodes"]} | {shard["shard"]: shard.get("replicas", []) for shard in data_shards}
 
 
 def leader_of(cluster: dict[str, Any], shard: int) -> str | None:
     """Return the node that leads a shard, or None if none is known."""
     return next((each["leader"] for each in cluster["shards"] if each.get("shard", 0) == shard), None)
+
+
+def is_ready(replica: dict[str, Any]) -> bool:
+    """Whether a replica is reachable and has its data. It may be out of space."""
+    is_healthy = replica.get("trouble") in (None, replica.get("shortage"))
+    return bool(replica["reachable"] and is_healthy and replica.get("copy_percent") is None)
 
 
 def in_shard(shard: int, text: str) -> str:

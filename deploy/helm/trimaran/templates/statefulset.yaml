@@ -88,7 +88,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # An update waits for the pod's data replicas, but a later outage of one shard does not empty the Service.
+          # A pod is not ready while it lacks a replica's data, but the outage of one shard does not empty the Service.
           readinessProbe:
             httpGet: {path: "/readyz?for=startup", port: api, scheme: {{ $scheme }}}
             periodSeconds: 2

@@ -1,0 +1,70 @@
+"""Whether a node has the data of its replicas of data shards. Nothing here does I/O.
+
+A node that lacks the data of one of its replicas must not look ready, because an operator would then stop or wipe the
+next node. A node that has its data stays ready during an outage of that shard, so that it keeps serving the others. A
+replica that a change is adding or removing does not count, and neither does a full disk, because a rolling restart may
+be the remedy.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import NamedTuple
+
+from trimaran.cluster.client.outage import Outage
+from trimaran.cluster.client.rollout import settled_on
+from trimaran.cluster.client.router import READING_MAP, ShardRouter
+from trimaran.cluster.raft.names import node_of
+
+FIND_LEADER_S = 5.0
+"""How long a starting node looks for a shard's leader before it concludes that there is none."""
+
+
+class MissingData(NamedTuple):
+    """A replica that lacks data, or has not shown yet that it has all. `outage` is None if its shard has a leader."""
+
+    trouble: str
+    outage: Outage | None = None
+    is_confirmed: bool = True
+    """Whether the replica has reported so itself."""
+
+
+def find_missing_data(router: ShardRouter, node: str) -> list[MissingData]:
+    """Return the data replicas of `node` that the cluster cannot count on for a complete copy."""
+    if router.is_reading_first_map:
+        return [MissingData(READING_MAP)]
+    return [found for shard, name in settled_on(router, node) if (found := _missing_data(router, shard, name))]
+
+
+def _missing_data(router: ShardRouter, shard: int, name: str) -> MissingData | None:
+    client, change = router.data_shards[shard], router.shard_map.change
+    trouble, last = client.unready_reason(name), router.own_history.latest.get(name)
+    if trouble is None:
+        return None
+    has_leader, state = client.leader_report() is not None, last and last.store_state
+    is_confirmed = state not in (None, "intact", "behind")
+    if is_confirmed or last is None:
+        is_missing = True
+    elif name not in router.own_history.were_ready:
+        is_missing = has_leader or state == "behind" or time.monotonic() < client.started_s + FIND_LEADER_S
+    elif change is not None and name in change.added:  # the copies of a split all reconnect and catch up at once
+        is_missing = False
+    else:
+        is_missing = state == "behind" or (has_leader and name not in client.reports())
+    if not is_missing:
+        return None
+    outage = None if has_leader else router.outage_of(shard)
+    if outage is not None and is_confirmed and (others := [each for each in outage.holders if each != node_of(name)]):
+        holders = ", ".join(others)
+        trouble += f": keep the data of {holders}, which may be the last copy"
+        trouble += f", and use trimaran recover --shard {shard} on {holders}" * outage.is_majority_lost
+    return MissingData(f"shard {shard}: {trouble}", outage, is_confirmed)
+
+
+def can_get_data(missing: MissingData, node: str) -> bool:
+    """Whether another node has the data that a replica of `node` lacks, or may have it."""
+    outage = missing.outage
+    if outage is None:
+        return True
+    is_elsewhere = any(name != node and state in ("intact", "behind") for name, state in outage.states.items())
+    return is_elsewhere or (missing.is_confirmed and any(name != node for name in outage.down))

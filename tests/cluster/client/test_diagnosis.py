@@ -1,0 +1,167 @@
+"""When requests fail, the problems name the cause, and the remedy never endangers the last copy of the data."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import AsyncIterator
+from typing import Any
+
+import msgspec
+import pytest
+
+from tests.shards.offline import REPLICAS, OfflineRouter
+from trimaran.api.aws.calls import out_of_space
+from trimaran.api.http.problem import refused
+from trimaran.cli.upgrade import reasons_against_stopping
+from trimaran.cluster.client.full_stores import describe_shortage
+from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.leader.disk_space import STORE_FULL, ClusterDiskSpace
+from trimaran.storage.operations.refusals import Refused
+
+STATES = ("intact", "damaged", "partial", "empty", "down")
+LEADERLESS = {"leader": None, "serving": False, "trouble": "no leader is known"}
+
+
+@pytest.fixture
+async def router() -> AsyncIterator[OfflineRouter]:
+    router = OfflineRouter()
+    assert router.problems() == []
+    yield router
+    await router.close()
+
+
+def only(router: OfflineRouter, severity: str = "critical") -> Finding:
+    (found,) = [each for each in router.problems() if each.severity == severity]
+    return found
+
+
+def full(size_limit: int | None) -> dict[str, Any]:
+    space = ClusterDiskSpace(1000)
+    space.measured(999, 0.0, size_limit)
+    return {"shortage": space.shortage, "is_at_size_limit": size_limit is not None}
+
+
+@pytest.mark.parametrize("is_survivor", [True, False])
+async def test_lost_disks_are_diagnosed_although_the_gateways_cannot_connect(
+    router: OfflineRouter, is_survivor: bool
+) -> None:
+    router.stop(*REPLICAS[0])
+    if is_survivor:
+        router.report("n1", **LEADERLESS, store_state="intact", blank_peers=["n2", "n3", "n4"])
+    else:
+        router.report("n1", **LEADERLESS, store_state="new", blank_peers=["n3", "n4"], initialized_peers=["n2"])
+    found = next(each for each in router.problems() if each.code == "no-majority")
+    holder, lost = ("n1", "n2,n3,n4") if is_survivor else ("n2", "n1,n3,n4")
+    assert found.what.startswith(f"{lost.replace(',', ', ')} have no usable data")
+    assert f"on {holder} run trimaran recover --data DIRECTORY --force --lost {lost}" in found.remedy
+    assert "Start any stopped node" not in found.remedy
+    assert "bare-majority" not in [each.code for each in router.problems()]
+
+
+async def test_empty_nodes_point_to_the_stopped_one_and_not_to_a_recovery(router: OfflineRouter) -> None:
+    router.stop("n4")
+    for name in ("n1", "n2", "n3"):
+        router.report(name, **LEADERLESS, store_state="new")
+    found = only(router)
+    assert (found.code, found.what.partition(":")[0]) == ("no-majority", "n4 is unreachable")
+    assert "data only on n4" in found.remedy
+    assert "recover" not in found.remedy
+
+
+@pytest.mark.parametrize("states", list(itertools.product(STATES, repeat=3)))
+async def test_advice_for_a_data_shard_protects_every_remaining_copy(router: OfflineRouter, states: tuple) -> None:
+    router.stop(*REPLICAS[3])
+    by_node = {name[:2]: state for name, state in zip(REPLICAS[3], states, strict=True)}
+    for name, state in zip(REPLICAS[3], states, strict=True):
+        if state != "down":
+            router.report(name, **LEADERLESS, store_state=state)
+    found = only(router)
+    holders = sorted(node for node, state in by_node.items() if state in ("intact", "damaged"))
+    assert found.code == "shard-3-unavailable"
+    assert not re.search(r"empty |wipe|delete ", found.remedy)
+    assert ("electing" in found.remedy) == (len(holders) >= 2)
+    assert ("restore a backup" in found.remedy) == (set(states) == {"empty"})
+    if len(holders) == 1:
+        assert f"on {holders[0]} run trimaran recover --data DIRECTORY --force --shard 3" in found.remedy
+    elif holders:
+        assert "recover" not in found.remedy
+    for node in (node for node, state in by_node.items() if state == "down"):
+        assert re.search(rf"{node}[n\d, ]* (is|are) unreachable", found.remedy)
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"has_quorum": False}, "cannot reach a majority"),
+        ({"trouble": "the histories conflict"}, "n2: the histories conflict"),
+        ({}, "the elections time out"),
+    ],
+)
+async def test_missing_leader_is_explained_when_all_replicas_run(
+    router: OfflineRouter, shard: int, fields: dict, cause: str
+) -> None:
+    router.report_all(shard, **LEADERLESS | fields)
+    assert cause in only(router).remedy
+
+
+async def test_missing_leader_is_critical_although_a_majority_is_reachable(router: OfflineRouter) -> None:
+    router.report_all(0, **LEADERLESS)
+    router.stop("n4")
+    assert only(router).what.startswith("There is no leader, and n4 is unreachable")
+
+
+async def test_leader_that_accepts_no_requests_is_reported(router: OfflineRouter) -> None:
+    router.report("n1", serving=False, trouble="the replicas have not agreed")
+    assert "the replicas have not agreed" in only(router).remedy
+
+
+async def test_node_whose_replica_is_cut_off_reports_no_outage_while_its_gateway_serves(router: OfflineRouter) -> None:
+    router.report("n2", leader="n2", serving=True, term=3)
+    router.report("n1", **LEADERLESS, has_quorum=False)
+    assert [(each.code, each.node) for each in router.problems()] == [("node-unfit", "n1")]
+
+
+async def test_removed_node_says_so(router: OfflineRouter) -> None:
+    router.report("n1", **LEADERLESS, is_removed=True)
+    assert only(router).code == "node-removed"
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+@pytest.mark.parametrize("size_limit", [None, 64 << 20])
+async def test_full_store_is_critical_and_names_its_limit(
+    router: OfflineRouter, shard: int, size_limit: int | None
+) -> None:
+    first, second = REPLICAS[shard][1:3]
+    router.report(first, **full(size_limit))
+    warning = only(router, "warning")
+    router.report(second, **full(size_limit))
+    (found,) = router.problems()
+    assert (warning.node, found.code, found.severity) == ("n2", "store-full", "critical")
+    refusal = Refused(STORE_FULL, 1000, detail=describe_shortage(router.client_of(shard).reports().values()))
+    for text in (found.what, warning.what, str(refused(refusal)), out_of_space(refusal)):
+        assert ("--store-bytes-max (67108864 bytes)" in text) == bool(size_limit) == ("disk is full" not in text)
+    for remedy in (found.remedy, warning.remedy):
+        assert ("--store-bytes-max" in remedy) == bool(size_limit) == ("disk space" not in remedy)
+
+
+async def test_full_store_is_critical_on_the_leader_or_with_another_node_down(router: OfflineRouter) -> None:
+    router.report("n1.1.1", **full(None))
+    assert only(router).code == "store-full"
+    router.report("n1.1.1")
+    router.report("n2.1.1", shortage="the disk is full")
+    router.stop("n3.1.1")
+    assert "--store-bytes-max" in only(router).remedy, "release 0.2.0 does not say which limit it has reached"
+
+
+async def test_may_stop_allows_the_restart_that_raises_the_limit(router: OfflineRouter) -> None:
+    def reasons(node: str) -> list[str]:
+        return reasons_against_stopping(msgspec.to_builtins(router.status()), node, 7, 1)
+
+    router.report_all(1, **full(64 << 20))
+    for name in REPLICAS[1]:
+        assert reasons(name[:2]) == []
+        router.report(name)
+    router.report("n2.1.1", **full(None))
+    assert reasons("n3"), "sends would begin to fail"
