@@ -11,8 +11,9 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
-from trimaran.api.native.submit import CLIENT, router_of, submit
+from trimaran.api.native.submit import router_of, submit
 from trimaran.api.openapi.route import Route
+from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.network.wire import RESYNC_LEVEL
 from trimaran.cluster.raft.names import node_of, shard_of
@@ -59,7 +60,7 @@ async def raise_level(request: web.Request) -> web.Response:
 
     Every member must be connected and support the level. The request may be repeated.
     """
-    wanted, client = (await read(request, LevelIn)).level, request.config_dict[CLIENT]
+    wanted, client = (await read(request, LevelIn)).level, router_of(request)
     if not LEVEL_MIN <= wanted <= LEVEL_NUMBER_MAX:
         raise out_of_range("$.level", LEVEL_MIN, LEVEL_NUMBER_MAX)
 
@@ -75,6 +76,8 @@ async def raise_level(request: web.Request) -> web.Response:
     if wanted < level:
         detail, remedy = f"The cluster is at level {level}.", "To go back, restore copies of the data directories."
         raise Problem(409, "level-cannot-be-lowered", "The level cannot be lowered", detail, remedy=remedy)
+    # The controller raises a data shard that is unavailable now as soon as it can (`cluster.shards.upkeep`).
+    await all_of(client.ask_optional(shard, RaiseLevel(level)) for shard in client.data_shards)
     return respond(request, LevelOut(level))
 
 

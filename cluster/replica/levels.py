@@ -8,6 +8,7 @@ Invariants:
    new level. A new cluster, which holds no data yet, goes by what its founders announced when they last connected.
 3. A replica never applies an entry at a level that it does not support. It exits at the raise, before that is
    checkpointed. So a node that is downgraded at the moment of the raise takes only itself out of service.
+4. A data shard is raised only after shard 0. Every node's gateways use it, but only shard 0 has all nodes as members.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Set
 
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.names import shard_of
 from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, read_level
@@ -34,11 +36,11 @@ class Levels:
     def __init__(self, store: Store, engine: Engine, connected: Set[str], *, level_max: int, auto_finish: bool) -> None:
         """Read the level from the store. Raises `UnsupportedLevelError`.
 
-        `level_max` is the highest level that this replica supports. With `auto_finish`, the replica raises the level as
-        soon as it is the leader and all members support a higher one.
+        `level_max` is the highest level that this replica supports. With `auto_finish`, a replica of shard 0 raises the
+        level as soon as it is the leader and all members support a higher one.
         """
         self._store, self._engine, self._connected = store, engine, connected
-        self.level_max, self._auto_finish = level_max, auto_finish
+        self.level_max, self._auto_finish = level_max, auto_finish and shard_of(engine.name) == 0
         self._supported = {engine.name: level_max}
         """The highest level that each replica supports, as announced when it last connected."""
         self.is_founding = store.last_index <= 1 and store.applied[0] <= 1

@@ -4,11 +4,14 @@ import msgspec
 import pytest
 
 from tests.api.validated_requests import ask
+from tests.shards.offline import REPLICAS, sharded_gateway
+from tests.storage.harness import at_level
 from trimaran.api.aws import calls as sqs_calls
 from trimaran.api.aws.sns import calls as sns_calls
 from trimaran.cluster.client.problems import find_problems, find_upgrade_notes
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
+from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
 
@@ -35,6 +38,16 @@ async def test_level_is_raised_through_the_leader(node):
     answer = await ask(node, "PUT", "/v1/cluster/level", {"level": 8}, Idempotency_Key="k")
     assert (answer.status, answer.document) == (200, {"level": 8})
     assert node.client.asked[-1] == RaiseLevel(8)
+
+
+async def test_level_request_raises_the_available_data_shards_before_it_responds():
+    async with sharded_gateway() as (node, router):
+        for state in router.states.values():
+            at_level(state.store, 8)
+        router.lose_majority(2, REPLICAS[2][0])
+        answer = await ask(node, "PUT", "/v1/cluster/level", {"level": 9})
+        assert (answer.status, answer.document) == (200, {"level": 9})
+        assert {shard: read_level(state.store) for shard, state in router.states.items()} == {0: 9, 1: 9, 2: 8, 3: 9}
 
 
 @pytest.mark.parametrize(("level", "status"), [(8, 200), (7, 409), (6, 400), (1 << 40, 400), ("8", 400)])

@@ -10,6 +10,7 @@ from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.storage.database.lmdb_tables import get_format
 from trimaran.storage.levels import LEVEL_MAX, read_level
+from trimaran.storage.operations.aws import GetAwsState
 from trimaran.storage.operations.levels import (
     AdoptMigration,
     CurrentLevel,
@@ -25,9 +26,9 @@ from trimaran.storage.settings import QueueSettings
 LEVEL_8_QUERY = FindIdempotencyKey(bytes(16))
 
 
-def started_on_old_release(cluster=None, *, with_queue=True):
+def started_on_old_release(cluster=None, *, with_queue=True, level=7):
     cluster = cluster or MemoryCluster()
-    cluster.level_max = dict.fromkeys(cluster.names, 7)
+    cluster.level_max = dict.fromkeys(cluster.names, level)
     cluster.start()
     cluster.run(1.0)
     if with_queue:
@@ -136,6 +137,39 @@ def test_auto_finish_raises_the_level_once_all_members_are_upgraded():
     assert levels(cluster) == {8}
 
 
+def test_auto_finish_does_not_raise_a_data_shard_whose_other_gateways_may_be_older():
+    cluster = started_on_old_release(MemoryCluster(["a.1.1", "b.1.1", "c.1.1"]), level=8)
+    cluster.auto_finish_upgrade = True
+    install(cluster, LEVEL_MAX, *cluster.names)
+    assert levels(cluster) == {8}
+    assert cluster.do(RaiseLevel(LEVEL_MAX)) == CurrentLevel(LEVEL_MAX), "the request of shard 0's leader"
+    assert levels(cluster) == {LEVEL_MAX}
+
+
+def test_auto_finish_raises_the_level_as_far_as_the_oldest_release_allows():
+    cluster = started_on_old_release()
+    cluster.auto_finish_upgrade = True
+    install(cluster, LEVEL_MAX, "a", "b")
+    install(cluster, 8, "c")
+    assert levels(cluster) == {8}
+    install(cluster, LEVEL_MAX, "c")
+    assert levels(cluster) == {LEVEL_MAX}
+
+
+def test_raise_that_skips_level_8_still_records_the_time_of_the_upgrade():
+    cluster = started_on_old_release()
+    install(cluster, LEVEL_MAX, *cluster.names)
+    assert cluster.do(RaiseLevel(LEVEL_MAX)) == CurrentLevel(LEVEL_MAX)
+    assert cluster.do(GetAwsState()).upgraded_ms > 0
+
+
+def test_raise_from_level_8_does_not_count_as_an_upgrade_from_level_7():
+    cluster = started_on_old_release(level=8)
+    install(cluster, LEVEL_MAX, *cluster.names)
+    assert cluster.do(RaiseLevel(LEVEL_MAX)) == CurrentLevel(LEVEL_MAX)
+    assert cluster.do(GetAwsState()).upgraded_ms == 0, "the ids of SQS messages would change"
+
+
 def test_downgrade_at_the_moment_of_the_raise_stops_only_that_replica():
     cluster = started_on_old_release()
     install(cluster, 8, *cluster.names)
@@ -153,8 +187,9 @@ def test_downgrade_at_the_moment_of_the_raise_stops_only_that_replica():
     assert not isinstance(cluster.do(PutQueue("later", QueueSettings())), Refused)
 
 
-def test_store_format_changes_in_the_checkpoint_of_the_raise(tmp_path: Path):
-    cluster = started_on_old_release(DiskCluster(tmp_path))
+@pytest.mark.parametrize(("old", "old_format", "new"), [(7, 3, 8), (7, 3, LEVEL_MAX), (8, 8, LEVEL_MAX)])
+def test_store_format_changes_in_the_checkpoint_of_the_raise(tmp_path: Path, old, old_format, new):
+    cluster = started_on_old_release(DiskCluster(tmp_path), level=old)
 
     def checkpointed_formats():
         tables = [lifecycle.store._state.tables for lifecycle in cluster.lifecycles.values()]
@@ -165,10 +200,10 @@ def test_store_format_changes_in_the_checkpoint_of_the_raise(tmp_path: Path):
         return found
 
     try:
-        install(cluster, 8, *cluster.names)
-        assert checkpointed_formats() == {3}
-        cluster.do(RaiseLevel(8))
-        assert levels(cluster) == {8}
-        assert checkpointed_formats() == {8}
+        install(cluster, new, *cluster.names)
+        assert checkpointed_formats() == {old_format}
+        cluster.do(RaiseLevel(new))
+        assert levels(cluster) == {new}
+        assert checkpointed_formats() == {new}
     finally:
         cluster.close()
