@@ -425,14 +425,15 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
     async def request() -> str:
         block = encode_block([(bytes(size), b"")])
         try:
-            await client.submit(Send("q", 1), block, timeout_ms=200 if end == "timed out" else 5000)
+            await client.submit(Send("q", 1), block, timeout_ms=3_600_000)
         except ClusterError:
             return "timed out"
         except asyncio.CancelledError:
             return "cancelled"
         return "answered"
 
-    gc.collect()
+    # Hide the objects of earlier tests. Scanning them blocks the event loop until the client takes the shard for dead.
+    gc.freeze()
     gc.disable()
     try:
         before, shard.is_holding = kept(), True
@@ -443,6 +444,8 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
             shard.release()
         elif end == "cancelled":
             sent.cancel()
+        else:
+            client._deadlines._expire_bucket(max(client._deadlines._buckets))
         assert await sent == end
         assert kept() == before
     finally:
