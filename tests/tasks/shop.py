@@ -7,7 +7,10 @@ import threading
 
 from trimaran.tasks import App, current_task
 
-app = App(queues={"shop": {"attempts_max": 3, "backoff": None}}, queue="shop")
+ATTEMPTS_MAX = int(os.environ.get("SHOP_ATTEMPTS_MAX", "3"))
+"""Every process that imports this module applies it to the queue, so a test must change it in its workers too."""
+
+app = App(queues={"shop": {"attempts_max": ATTEMPTS_MAX, "backoff": None}}, queue="shop")
 
 
 def write(line: str) -> None:

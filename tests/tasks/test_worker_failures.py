@@ -181,27 +181,27 @@ async def test_fork_after_enqueue_works_in_both_processes(cluster: Cluster, ledg
 
 @pytest.mark.extended
 async def test_workflow_steps_are_enqueued_once_while_workers_and_leaders_are_killed(
-    cluster: Cluster, ledger: Ledger
+    cluster: Cluster, ledger: Ledger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     app, quick = shop.app, shop.quick
-    await app.create_queue((await app.async_client()).queue("shop"))
-    await (await app.async_client()).queue("shop").create(attempts_max=0)
-    app.queues["shop"], settings = {}, app.queues["shop"]
+    # Each kill may cost a step an attempt, so this process and the workers allow any number.
+    monkeypatch.setenv("SHOP_ATTEMPTS_MAX", "0")
+    monkeypatch.setitem(app.queues, "shop", {**app.queues["shop"], "attempts_max": 0})
+    queue = (await app.async_client()).queue("shop")
+    await app.create_queue(queue)
     member = app.chain(quick, quick, quick)
     workflow = app.chain(quick.bind(1), app.group([member] * 40), quick.bind(2), app.group([quick] * 5))
     steps = 1 + 40 * 3 + 1 + 5
-    try:
-        jobs = [await workflow.aenqueue() for _ in range(4)]
-        for round_number in range(1, 5):
-            with worker(ledger, lease="2s"):  # Leaving the block kills it.
-                await ledger.has("begin", 100 * round_number)
-                if round_number % 2:
-                    leader = cluster.nodes[await cluster.leader()]
-                    leader.kill()
-                    leader.start()
-                    await ledger.has("begin", len(ledger.lines()) + 10)
-        with worker(ledger, lease="2s"):
-            assert await asyncio.gather(*(job.result(3 * TIMEOUT_S) for job in jobs)) == [[2] * 5] * 4
-    finally:
-        app.queues["shop"] = settings
+    jobs = [await workflow.aenqueue() for _ in range(4)]
+    for round_number in range(1, 5):
+        with worker(ledger, lease="2s"):  # Leaving the block kills it.
+            await ledger.has("begin", 100 * round_number)
+            if round_number % 2:
+                leader = cluster.nodes[await cluster.leader()]
+                leader.kill()
+                leader.start()
+                await ledger.has("begin", min(len(ledger.lines()) + 10, steps * len(jobs)))
+    with worker(ledger, lease="2s"):
+        assert await asyncio.gather(*(job.result(3 * TIMEOUT_S) for job in jobs)) == [[2] * 5] * 4
+    assert (await cluster.ok("n1", "GET", "/v1/queues/shop"))["settings"]["attempts_max"] == 0
     assert len({job for _, job, _ in ledger.lines()}) == steps * len(jobs)
