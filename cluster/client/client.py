@@ -33,6 +33,7 @@ from trimaran.cluster.client.full_stores import describe_shortage
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.leader.clock_wait import is_clock_refusal
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
@@ -339,7 +340,11 @@ class ClusterClient(ControlClient):
 
     def _refuse(self, call: _Call, refusal: Refused) -> None:
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
-        if call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
+        if is_clock_refusal(refusal):
+            if not call.is_resent:
+                call.sent_to = None  # its only copy was not logged
+            self._fail(call, refusal.detail)
+        elif call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
             self._fail(call, REFUSED_WHEN_RESENT)
             return
         if refusal.code == STORE_FULL:

@@ -15,6 +15,7 @@ from typing import Literal, cast
 import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
+from trimaran.cluster.client.clock_problems import find_clock_problems
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD, ClusterError
 from trimaran.cluster.client.full_stores import find_full_stores
 from trimaran.cluster.client.links import Leader, Links
@@ -161,6 +162,10 @@ class ControlClient:
         link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
         return None if link is None else link.report
 
+    def _leader_reports(self) -> dict[int, Report | None]:
+        """Return the `leader_report` of each shard that this client knows."""
+        return {self._links.shard: self.leader_report()}
+
     @property
     def is_on_leader(self) -> bool:
         """Whether this gateway's node leads this shard."""
@@ -207,6 +212,7 @@ class ControlClient:
         return [
             *(each for each in found if each.code != "node-unfit" or each.node not in explained),
             *find_full_stores(shard, status.nodes, reports),
+            *find_clock_problems(self._leader_reports()),
             *(
                 Finding(each.code, each.severity, each.what, each.remedy, node=each.node)
                 for each in dict.fromkeys(notices)

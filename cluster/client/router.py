@@ -367,6 +367,9 @@ class ShardRouter(ClusterClient):
         """Describe the voters of a shard that has no leader."""
         return find_outage(self._read_status(), shard, self._shard_reports())
 
+    def _leader_reports(self) -> dict[int, Report | None]:
+        return {shard: self.client_of(shard).leader_report() for shard in (0, *self.data_shards)}
+
     def _find_problems(self, status: Status) -> list[Finding]:
         found = [*super()._find_problems(status), *find_shard_problems(status, self.shard_map, self._shard_reports())]
         if self.is_reading_first_map:

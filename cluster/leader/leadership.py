@@ -16,6 +16,7 @@ from math import inf
 
 import msgspec
 
+from trimaran.cluster.leader.clock_wait import clock_refusal, depends_on_time
 from trimaran.cluster.leader.completion_waiters import CompletionWaiters, deadline_s
 from trimaran.cluster.leader.costly_requests import CostlyRequests
 from trimaran.cluster.leader.disk_space import (
@@ -36,7 +37,7 @@ from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.cluster.metrics import ReplicaMetrics
-from trimaran.cluster.raft.clock import ClusterClock
+from trimaran.cluster.raft.clock import ClockMismatch, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
@@ -184,11 +185,19 @@ class Leadership:
         if now_s < self.lingers_until_s:
             return
         at_ms = self._clock.now_ms()
-        if not (self._has_pending or self._scheduled_work.next_ms() <= at_ms or self.receives.are_due(now_s, at_ms)):
+        mismatch = self._clock.mismatch
+        is_waiting = mismatch is not None and mismatch.is_waiting
+        is_work_due = not is_waiting and self._scheduled_work.next_ms() <= at_ms
+        if not (self._has_pending or is_work_due or self.receives.are_due(now_s, at_ms)):
             return
         is_full = not self._disk_space.may_accept_data(self._engine.membership.voters, now_s)
-        requests = self._due_requests(now_s, at_ms, is_full)
-        items: list[bytes | memoryview] = [*self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")]
+        items: list[bytes | memoryview] = []
+        if mismatch is not None and is_waiting:
+            self._refuse_pending(mismatch)
+            requests = self._refuse_chosen(self._due_requests(now_s, at_ms, is_full), mismatch)
+        else:
+            requests = self._due_requests(now_s, at_ms, is_full)
+            items += self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")
         if not (requests or items):
             return
         is_data_entry = not items and _DATA_OPERATIONS.issuperset([type(request.inner) for request in requests])
@@ -203,6 +212,25 @@ class Leadership:
             self._data_entries.add(index)
         if not self._has_pending:
             self.lingers_until_s = now_s + self._tuning.linger_s
+
+    def _refuse_pending(self, mismatch: ClockMismatch) -> None:
+        """Refuse the new requests that depend on time, before a receive is parked or a publish is routed."""
+        for key, request in list(self._pending.items()):
+            if depends_on_time(request.inner):
+                del self._pending[key]
+                self._outbox.reply(request, clock_refusal(mismatch))
+
+    def _refuse_chosen(self, requests: list[GatewayRequest], mismatch: ClockMismatch) -> list[GatewayRequest]:
+        """Refuse the requests from before the wait for the wall clocks that depend on time. Return the others."""
+        accepted = []
+        for request in requests:
+            if not depends_on_time(request.inner):
+                accepted.append(request)
+                continue
+            if request.receive is not None:
+                self.receives.release_claim(request.receive)
+            self._outbox.reply(request, clock_refusal(mismatch))
+        return accepted
 
     @property
     def _has_pending(self) -> bool:
@@ -249,7 +277,8 @@ class Leadership:
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
-        self._scheduled_work.start_searches(at_ms)
+        if not self._clock.is_waiting:
+            self._scheduled_work.start_searches(at_ms)
         self._matching.run()
         routed = self._router.routed
         while routed:
@@ -426,6 +455,6 @@ class Leadership:
         if self._has_pending and self._engine.may_propose and self._engine.confirmed_since() > -inf:
             return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.dispatcher.next_deadline_s, self.completion_waiters.next_deadline_s)
-        if self._due_ms < inf and self._clock.anchored:
+        if self._due_ms < inf and self._clock.anchored and not self._clock.is_waiting:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
         return max(wakeup_s, self.lingers_until_s)

@@ -21,6 +21,7 @@ import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
+from trimaran.cluster.raft.clock import ClockMismatch
 from trimaran.cluster.raft.messages import SnapshotChunk, SnapshotRequest
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
@@ -151,6 +152,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     size limit, and not to the disk.
     blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
     cannot connect between a blank node and any other, so they learn of each other only from these.
+    clock_mismatch: on a leader, set while the wall clocks are far from cluster time.
     """
 
     node: str
@@ -180,6 +182,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     is_at_size_limit: bool | None = None
     blank_peers: list[str] = []
     initialized_peers: list[str] = []
+    clock_mismatch: ClockMismatch | None = None
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):

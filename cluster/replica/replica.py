@@ -32,7 +32,7 @@ from trimaran.cluster.network.wire import (
     MemberReport,
     Report,
 )
-from trimaran.cluster.raft.clock import ClusterClock
+from trimaran.cluster.raft.clock import IDLE_ENTRY_MS, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, ResetApproved, ResetRequest
@@ -50,13 +50,14 @@ from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.checks import is_intact
-from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
+from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items, encode_entry
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.search import BrowseByState
 from trimaran.storage.placement import read_shard_map
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.shard import clock_ms
+from trimaran.storage.work.backup import is_cluster_paused
 
 NO_SCRUB = ScrubSettings(interval_ms=0)
 
@@ -113,6 +114,8 @@ class Replica:
         self._leadership: Leadership | None = None
         self._access_index = 0
         self._polled_s = -inf
+        self._last_entry_ms = 0
+        """On a leader: the cluster time of the last operation in the log, as of the last poll."""
         self._choose_cluster, self._on_conflict = choose_cluster, on_conflict
         self.engine = Engine(
             name,
@@ -344,7 +347,8 @@ class Replica:
         return min(due_s, leadership.next_wakeup())
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
-        if now_s >= self.backups.holds.until_s:
+        self._check_clock()
+        if self.clock.is_compared and now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
         leadership.answer_reads()
         self.engine.replicate()
@@ -354,7 +358,7 @@ class Replica:
     @property
     def _is_serving(self) -> bool:
         """Whether this leader may timestamp and propose entries."""
-        return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
+        return self.clock.is_compared and self.engine.may_propose and self.engine.confirmed_since() > -inf
 
     def _read_inbox(self) -> None:
         inbox, self._inbox, self._appends = self._inbox, [], 0
@@ -392,9 +396,9 @@ class Replica:
         return self._leadership
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
-        if not self.clock.anchored:
-            self._poll_clock_and_disk(now_s)
-        if self._is_serving:
+        self._check_clock()
+        # A level raise depends on time. The decision after a migration does not, and nothing is served before it.
+        if self._is_serving and (self._upgrades.holds_requests or not self.clock.is_waiting):
             self._upgrades.propose(self.clock.now_ms(), now_s)
         if self._upgrades.holds_requests:
             return
@@ -402,9 +406,10 @@ class Replica:
         leadership.refresh_scheduled_work()
         if self._is_serving and now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
-            marker = self.scrub.due(self.clock.now_ms(), now_s)
-            if marker is not None:
-                self.scrub.proposed(self.engine.propose(marker), marker)
+            if not self.clock.is_waiting:
+                self._log_time_if_idle()
+                if (marker := self.scrub.due(self.clock.now_ms(), now_s)) is not None:
+                    self.scrub.proposed(self.engine.propose(marker), marker)
         leadership.answer_reads()
         self._outbox.reply_to_changes(leadership.changes.advance())
 
@@ -421,10 +426,30 @@ class Replica:
         free_bytes = self._store.available_bytes()
         self._disk_space.measured(free_bytes, now_s, self._store.size_limit)
         self.engine.is_low_on_space = free_bytes < 2 * self._disk_space.reserve_bytes
+        self.clock.record_own_wall_clock(self.name, self._wall_ms())
         if self.engine.is_leader:
-            self.clock.record_wall_clock(self.name, self._wall_ms())
-            last_ms = self.engine.last_clock_ms() or clock_ms(self._store)
-            self.clock.steer(len(self.engine.membership.voters) // 2 + 1, last_ms)
+            self._steer_clock()
+
+    def _check_clock(self) -> None:
+        """Notice a step of the wall clocks before the next entry is timestamped, instead of at the next poll."""
+        clock = self.clock
+        clock.record_own_wall_clock(self.name, self._wall_ms())
+        if clock.has_news or not (clock.anchored and clock.is_compared):
+            self._steer_clock()
+
+    def _steer_clock(self) -> None:
+        engine, clock = self.engine, self.clock
+        self._last_entry_ms = engine.last_clock_ms() or clock_ms(self._store)
+        # Until the log is applied, the state may show a pause that has ended.
+        is_restored = not clock.anchored and engine.has_applied_own_term and is_cluster_paused(self._store)
+        clock.steer(len(engine.membership.voters) // 2 + 1, self._last_entry_ms, is_restored=is_restored)
+
+    def _log_time_if_idle(self) -> None:
+        """Log an empty entry if the last one is old. A paused cluster does not, so a restart undoes a wrong clock."""
+        now_ms = self.clock.now_ms()
+        if 0 < self._last_entry_ms <= now_ms - IDLE_ENTRY_MS and not is_cluster_paused(self._store):
+            self._last_entry_ms = now_ms
+            self.engine.propose(encode_entry(now_ms, []))
 
     # --- the engine's host (`cluster.raft.host.Host`) -----------------------------------------------------------------
 
@@ -479,7 +504,7 @@ class Replica:
     def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
         """Record the clocks and the disk state that a follower reported."""
         self.clock.record_wall_clock(node, wall_ms)
-        if self.engine.confirmed_since() == -inf:
+        if self.engine.confirmed_since() == -inf or not self.clock.anchored:
             # Entries get timestamps only after a majority has responded, so the clock first catches up with theirs.
             self.clock.catch_up(clock_ms)
         self._disk_space.update_peer(node, has_space, self._monotonic())
@@ -530,9 +555,8 @@ class Replica:
     def report(self) -> Report:
         """Return the report for gateways. It does not read the store, so it cannot hit damage."""
         engine, health, disk_space = self.engine, self._health, self._disk_space
-        serving = (
-            engine.is_leader and not health.must_step_down and engine.confirmed_since() > -inf and self.clock.anchored
-        )
+        has_time = self.clock.anchored or self.clock.is_waiting
+        serving = engine.is_leader and not health.must_step_down and engine.confirmed_since() > -inf and has_time
         return Report(
             self.name,
             engine.leader,
@@ -557,6 +581,7 @@ class Replica:
             snapshot_error=engine.snapshot_error,
             store_state=store_state(engine, health.cause, self._staleness),
             is_at_size_limit=disk_space.size_limit is not None,
+            clock_mismatch=self.clock.mismatch if engine.is_leader else None,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import deque
 
+from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.tuning import Tuning
@@ -25,6 +26,10 @@ class MemoryCluster:
     def __init__(self, names: str = "abc", scrub: ScrubSettings = NO_SCRUB) -> None:
         self.names, self.now_s, self.scrub, self.tuning = names, 1000.0, scrub, Tuning()
         self.wrong_ms = dict.fromkeys(names, 0)
+        self.booted_s: dict[str, float] = {}
+        """When each machine booted. By default that is the start of its replica."""
+        self.synchronized: set[str] = set()
+        """The machines whose wall clock a time service vouches for."""
         self.level_max = dict.fromkeys(names, LEVEL_MAX)
         """The highest level of the release that each replica runs at its next start."""
         self.auto_finish_upgrade = False
@@ -65,6 +70,12 @@ class MemoryCluster:
         membership: Membership | None = None,
     ) -> Replica:
         membership = membership or configured(self.names)
+        booted_s = self.booted_s.get(name, self.now_s)
+        clock = ClusterClock(
+            lambda: self.now_s,
+            uptime_s=lambda: self.now_s - booted_s,
+            is_synchronized=lambda: name in self.synchronized,
+        )
         return Replica(
             name,
             membership.members,
@@ -82,6 +93,7 @@ class MemoryCluster:
             damage=damage,
             level_max=self.level_max[name],
             auto_finish_upgrade=self.auto_finish_upgrade,
+            clock=clock,
         )
 
     def crash(self, name: str) -> None:

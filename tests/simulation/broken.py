@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 import trimaran.cluster.client.client
+import trimaran.cluster.leader.leadership
 import trimaran.cluster.raft.clock
 import trimaran.storage.machine
 import trimaran.storage.rules.filter_indexes
@@ -260,6 +261,9 @@ BROKEN: dict[str, Variant] = {
     ),
     "restarts-cluster-time": Variant(
         patches={ClusterClock: {"observe": lambda self, ms: None, "catch_up": lambda self, ms: None}}
+    ),
+    "promises-on-old-time": Variant(
+        patches={trimaran.cluster.leader.leadership: {"depends_on_time": lambda operation: False}}
     ),
     "keeps-stale-filter-results": Variant(patches={trimaran.storage.rules.filter_indexes: {"_add_matches": _add_old}}),
     "skips-unindexed-messages": Variant(

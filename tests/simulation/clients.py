@@ -60,7 +60,7 @@ class Client:
 
     @property
     def now_s(self) -> float:
-        return self.world.outside.now_s()
+        return self.world.scheduler.skipped_s + self.world.outside.now_s()
 
     async def ask(self, operation: Operation, block: bytes = b"", timeout_ms: int = 10_000) -> Reply | None:
         """Send an operation to this client's gateway or a random one. Return None if there is no response."""

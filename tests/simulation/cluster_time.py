@@ -6,6 +6,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from trimaran.cluster.raft.clock import SLEW
+from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND, decode_entry
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Extend, Nack
 
 if TYPE_CHECKING:
     from trimaran.cluster.replica.replica import Replica
@@ -18,6 +22,10 @@ ARREARS_MS = 50
 """Tolerance for slewing that a leader postponed while it had no majority."""
 STEP_MS = 5
 """Smaller changes of a leader's offset are not recorded."""
+RIGHT_MS = 1000
+"""A wall clock with at most this error counts as right."""
+LAG_MS = 3000
+"""How far cluster time may lag true time while all wall clocks are right. Delayed timestamps cause that lag."""
 
 
 class ClusterTime:
@@ -29,6 +37,7 @@ class ClusterTime:
         self.skews_ms: Callable[[], list[float]] = list
         """How far each machine's clock is ahead of true time."""
         self.behind_ms_max = 0
+        self._were_clocks_right = True
         self._leads: list[tuple[float, float]] = [(EPOCH_MS, 0.0)]
         """The history of the leaders' lead, as (since when, by how much) in milliseconds."""
         self._median_ms_max = self._lead_ms_max = float("-inf")
@@ -53,7 +62,9 @@ class ClusterTime:
         """
         true_ms, voters = self.true_ms(), len(replica.engine.membership.voters)
         lead_ms, where = clock_ms - true_ms, f"at {replica.name}"
-        self._median_ms_max = max(self._median_ms_max, highest_median(self.skews_ms(), voters // 2 + 1))
+        skews_ms = self.skews_ms()
+        self._were_clocks_right &= all(abs(skew_ms) <= RIGHT_MS for skew_ms in skews_ms)
+        self._median_ms_max = max(self._median_ms_max, highest_median(skews_ms, voters // 2 + 1))
         if lead_ms > self._median_ms_max + SLACK_MS:
             self._violate(
                 "cluster time is the median",
@@ -73,6 +84,18 @@ class ClusterTime:
         if abs(lead_ms - self._leads[-1][1]) > STEP_MS:
             self._leads.append((true_ms, lead_ms))
             self.behind_ms_max = max(self.behind_ms_max, int(-lead_ms))
+
+    def proposed(self, entry: bytes) -> None:
+        """Check that no retention, lease or delay starts in the past, which would make it end early in true time.
+
+        `stamped` checks the other half: no timer runs on a time that is ahead.
+        """
+        if entry[0] != ENTRY_KIND or not self._were_clocks_right:
+            return
+        behind_ms = self.true_ms() - ENTRY_HEADER.unpack_from(entry)[1]
+        for item in decode_entry(entry)[1] if behind_ms > LAG_MS else ():
+            if isinstance(getattr(item.operation, "operation", item.operation), Send | Receive | Extend | Nack):
+                self._violate("nothing ends early", f"{item.operation} is stamped {behind_ms:.0f} ms in the past")
 
     def _note(self, replica: Replica, lead_ms: float) -> None:
         self._known[replica] = (self.true_ms(), lead_ms)

@@ -50,6 +50,8 @@ class Scheduler:
 
     def __init__(self) -> None:
         self.now_s = 0.0
+        self.skipped_s = 0.0
+        """True time that has passed while all machines were off. `now_s` leaves it out, so no events fill it."""
         self.current: Process | None = None
         self.running: Loop | None = None
         self.events = 0

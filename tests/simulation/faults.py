@@ -13,6 +13,7 @@ from tests.simulation.disk import StepFault
 from tests.simulation.event_loop import Killed
 from tests.simulation.machines import RESTART_S, Machine, World
 from tests.simulation.plan import Event
+from trimaran.cluster.raft.clock import STABLE_S
 from trimaran.storage.base.protocols import StorageFailure
 
 MACHINES_MAX = 5
@@ -317,6 +318,17 @@ def clock_jump(world: World, machines: list[Machine], event: Event) -> None:
         machine.jumped_s = 0.0
 
     world.scheduler.later(10 * event.for_s, undo)
+
+
+@fault
+def downtime(world: World, machines: list[Machine], event: Event) -> None:
+    """Switch all machines off for `value` days. They start `for_s` before their uptime vouches for their clocks."""
+    for machine in world.machines.values():
+        world.crash(machine, power=True)
+        world.restore_power(machine)
+        machine.rebooted_s = machine.boot_s + world.scheduler.now_s * machine.pace - (STABLE_S - event.for_s)
+        world.boot_soon(machine)
+    world.scheduler.skipped_s += event.value * 86_400
 
 
 @fault

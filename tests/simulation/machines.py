@@ -35,6 +35,7 @@ import trimaran.cluster.network.peers
 import trimaran.cluster.replica.levels
 import trimaran.cluster.replica.lifecycle
 import trimaran.cluster.replica.replica
+import trimaran.cluster.runtime.machine_clock
 import trimaran.cluster.runtime.process
 import trimaran.cluster.shard
 from tests.simulation.broken import Variant
@@ -173,6 +174,8 @@ class Machine:
         self.level_max = self.installed_level_max = level_max
         """The highest level of the running release, and of the release that the next start will run."""
         self.boot_s = random.Random(f"boot {name}").uniform(10.0, 1e6)
+        self.rebooted_s = 0.0
+        """The reading of the monotonic clock from which the uptime counts."""
         self.shard: Process | None = None
         self.gateway: Process | None = None
         self.client: RecordingClient | None = None
@@ -213,10 +216,18 @@ class SimulatedTime:
         machine = process.machine
         return machine.boot_s + (scheduler.now_s + process._spent_s) * machine.pace  # type: ignore[no-any-return]
 
+    CLOCK_BOOTTIME = time.CLOCK_BOOTTIME
+
+    def clock_gettime(self, clock: int) -> float:
+        """Return the time since the boot. No simulated machine is ever suspended."""
+        assert clock == self.CLOCK_BOOTTIME
+        process: Any = self._clockwork.current
+        return self.monotonic() - process.machine.rebooted_s  # type: ignore[no-any-return]
+
     def time_ns(self) -> int:
         process = self._clockwork.current
         assert process is not None
-        return int((EPOCH_MS / 1000 + process.now_s() + process.machine.skew_s) * 1e9)
+        return int((EPOCH_MS / 1000 + self._clockwork.skipped_s + process.now_s() + process.machine.skew_s) * 1e9)
 
 
 class World:
@@ -247,7 +258,7 @@ class World:
         """Whether any node has changed its release (`tests.simulation.upgrades`)."""
         self.has_foreign_nodes = False
         """Whether a node from another cluster is present, so that conflicts between replicas are expected."""
-        oracle.time.true_ms = lambda: EPOCH_MS + self.present.now_s() * 1000
+        oracle.time.true_ms = lambda: EPOCH_MS + (self.scheduler.skipped_s + self.present.now_s()) * 1000
         oracle.time.skews_ms = lambda: [machine.skew_s * 1000 for machine in self.machines.values()]
 
     def _machine(self, name: str, skew_s: float, pace: float) -> Machine:
@@ -295,6 +306,7 @@ class World:
                 **{name: partial(self._beside, name) for name in SIDE_FILE_FUNCTIONS},
             )
             put(trimaran.cluster.runtime.process, fail=self._fail)
+            put(trimaran.cluster.runtime.machine_clock, is_synchronized=lambda: False)
             put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
             put(indexer, INDEXING_MESSAGES_MAX=INDEXING_MESSAGES_MAX)

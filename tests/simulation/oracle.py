@@ -442,6 +442,7 @@ class ObservedReplica(Replica):
         lead(leadership, now_s)
         for index in range(before_index + 1, engine.last_index + 1):
             self.oracle.looks[index, engine.current_term] = engine.applied_index
+            self.oracle.time.proposed(self._store._log.values[index][1])
             if self._levels.level < LEVEL_MAX:
                 self._watch_raises(self._store._log.values[index][1], members)
 

@@ -155,6 +155,8 @@ AT_RAISE = (
 """Faults that strike when the level is raised (`tests.simulation.upgrades`)."""
 UPGRADE_SHARE = 0.35
 """The share of seeds that start on the oldest release and are upgraded."""
+DOWNTIME_SHARE = 0.2
+"""The share of seeds in which the whole cluster is off for days."""
 
 
 # (heartbeat interval in ms, minimum election timeout in ms, ease), starting with the production values. Idle traffic is
@@ -202,7 +204,19 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
         plan.tuning, plan.grain_s, plan.beat_s = TUNED[rng.choice(list(only))], 0.0, 0.0
     if not only and random.Random(f"is upgraded {seed}").random() < UPGRADE_SHARE:
         add_upgrade(plan)
+    if not only and random.Random(f"has downtime {seed}").random() < DOWNTIME_SHARE:
+        add_downtime(plan)
     return plan
+
+
+def add_downtime(plan: Plan) -> None:
+    """Switch the cluster off for days in each episode. All wall clocks stay right, as the oracle's check requires."""
+    rng = random.Random(f"downtime {plan.seed}")
+    for episode in plan.episodes:
+        at_s, wait_s = round(rng.uniform(5.0, episode.faults_s), 4), rng.choice((0.0, 4.0, 10.0))
+        downtime = Event(at_s, "downtime", list(plan.names), wait_s, rng.choice((2.0, 5.0, 5.0, 40.0)))
+        others = [event for event in episode.events if event.kind != "clock_jump"]
+        episode.events = sorted([*others, downtime], key=lambda event: event.at_s)
 
 
 def add_upgrade(plan: Plan) -> None:

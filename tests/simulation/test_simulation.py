@@ -72,6 +72,20 @@ def test_broken_variant_is_detected(rule: str, faults: list[str]) -> None:
     assert is_detected(rule, faults, range(first, first + 20))
 
 
+def with_downtime(seed: int) -> Plan:
+    """Return a short plan in which the cluster is off for five days, and then waits for its clocks."""
+    plan = make(seed, ["kill"])
+    plan.episodes = [Episode(25.0, [Event(8.0, "downtime", ["n1"], 10.0, 5.0), Event(14.0, "kill", ["leader"])])]
+    return plan
+
+
+def test_nothing_ends_early_after_days_of_downtime() -> None:
+    outcome = run_plan(with_downtime(1))
+    assert outcome.check is None, describe(outcome)
+    assert outcome.totals["ClusterError not_done"] > 0
+    assert run_plan(with_downtime(1), BROKEN["promises-on-old-time"]).check == "nothing ends early"
+
+
 def test_entry_mixed_from_two_leaders_parts_is_detected() -> None:
     """About four seeds in ten put another large entry at exactly the index of the first."""
     assert is_detected("mixes-parts", ["interrupted_large_entry"], range(900000, 900012))

@@ -35,7 +35,7 @@ from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import assignment, founding, lifecycle, replica
 from trimaran.cluster.replica.layout import Layout
-from trimaran.cluster.runtime import garbage_collection, process
+from trimaran.cluster.runtime import garbage_collection, machine_clock, process
 from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.storage import machine
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
@@ -83,6 +83,7 @@ def _libraries(world: World) -> Patches:
         for name, module in list(sys.modules.items())
         if name.startswith("trimaran.cluster.")
     }
+    patches[machine_clock]["is_synchronized"] = lambda: False
     return {module: values for module, values in patches.items() if values}
 
 

@@ -68,6 +68,7 @@ class Node:
     def __init__(self, name: str, network: Network, rng: random.Random, peers: dict[str, str] = PEERS) -> None:
         self.name, self.network = name, network
         self.identity, self.peers = initial_identity(name, peers), peers
+        self.rebooted_s = 0.0
         self.boot_s, self.pace, self.skew_s = rng.uniform(10.0, 1e6), rng.uniform(0.9999, 1.0001), 0.0
         self.shard_ports = list(range(7001, 7009))
         self.layout = Layout()

@@ -1,0 +1,54 @@
+"""The evidence that a machine gives for its wall clock."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from trimaran.cluster.raft.clock import FAR_MS
+from trimaran.cluster.runtime import machine_clock
+from trimaran.cluster.shard import _new_clock
+
+DENIED = -1
+
+
+@pytest.mark.parametrize(
+    ("state", "age_s", "expected"),
+    [
+        (0, None, True),
+        (1, None, True),  # a leap second is announced
+        (machine_clock.TIME_ERROR, 60, False),
+        (DENIED, None, False),
+        (DENIED, 60, True),
+        (DENIED, FAR_MS / 1000, False),  # the clock was stepped forward after the last synchronization
+        (DENIED, -FAR_MS / 1000, False),
+    ],
+)
+def test_machine_clock_is_synchronized(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, state: int, age_s: float | None, expected: bool
+) -> None:
+    marker = tmp_path / "synchronized"
+    if age_s is not None:
+        marker.touch()
+        os.utime(marker, (0, time.time() - age_s))
+    monkeypatch.setattr(machine_clock, "TIMESYNCD_FILE", str(marker))
+    monkeypatch.setattr(machine_clock, "_kernel_state", lambda: state)
+    assert machine_clock.is_synchronized() is expected
+
+
+def test_machine_clock_reads_a_valid_kernel_state() -> None:
+    assert DENIED <= machine_clock._kernel_state() <= machine_clock.TIME_ERROR
+
+
+def test_cluster_time_counts_on_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
+    readings, week_ms = {time.CLOCK_BOOTTIME: 10.0}, 7 * 86_400_000
+    monkeypatch.setattr(time, "clock_gettime", readings.__getitem__)
+    clock = _new_clock()
+    for passed_ms in (0, week_ms):
+        readings[time.CLOCK_BOOTTIME] += passed_ms / 1000
+        clock.record_own_wall_clock("a", 1_000_000 + passed_ms)
+        clock.steer(1, 0)
+        assert (clock.now_ms(), clock.is_waiting) == (1_000_000 + passed_ms, False)
