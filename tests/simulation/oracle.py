@@ -434,7 +434,8 @@ class ObservedReplica(Replica):
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
         self._watch_proposals(super()._lead_short_tick, leadership, now_s)
-        self.oracle.time.stamped(self, self.clock.now_ms())
+        if self.clock.anchored:
+            self.oracle.time.stamped(self, self.clock.now_ms())
 
     def _watch_proposals(self, lead: Callable[[Leadership, float], None], leadership: Leadership, now_s: float) -> None:
         engine, before_index = self.engine, self.engine.last_index
