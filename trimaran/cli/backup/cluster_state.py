@@ -12,8 +12,8 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
-STATES = ("ready", "leased", "dead")
-"""The states in which a message's retention is running."""
+STATES = ("ready", "leased", "delayed", "dead")
+"""The states in which a message's retention may have ended since the restore point. A delay may have ended first."""
 
 
 def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
@@ -43,7 +43,12 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
 
 def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
     """Describe the work that has become due since the restore point."""
-    expiring = [queue for queue in client.pages("/v1/queues", "queue") if _has_expired(queue, restored_to, now)]
+    queues, passed = list(client.pages("/v1/queues", "queue")), now - restored_to
+    yield (
+        f"The {passed / timedelta(days=1):.1f} days since the restore point count: leases and delays that are due will "
+        "end, and messages that are past their own ttl_ms will expire."
+    )
+    expiring = [queue for queue in queues if _has_expired(queue, restored_to, now)]
     if expiring:
         yield "These queues have messages that are past their retention and will expire:"
         for queue in expiring[:LISTED_MAX]:
@@ -51,6 +56,10 @@ def _consequences(client: Client, restored_to: datetime, now: datetime) -> Itera
         if rest := expiring[LISTED_MAX:]:
             yield f"  {len(rest):,} more queues: up to {sum(map(_retained, rest)):,}"
         yield "To keep them, first run: trimaran queues set QUEUE retention_ms=365d"
+    passed_ms = passed / timedelta(milliseconds=1)
+    if unused := [each["queue"] for each in queues if 0 < each["settings"]["delete_unused_after_ms"] < passed_ms]:
+        names = ", ".join(map(printable, unused[:LISTED_MAX])) + (", ..." if unused[LISTED_MAX:] else "")
+        yield f"Queues past their delete_unused_after_ms will be deleted unless they are used soon: {names}"
     schedules = client.pages("/v1/schedules", "schedule")
     if overdue := sum(1 for each in schedules if each["next"] and datetime.fromisoformat(each["next"][0]) < now):
         yield f"Overdue schedules: {overdue:,}. Each follows its catch_up setting."
