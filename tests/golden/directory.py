@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import json
 import shutil
-import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.golden import symbols
+from tests.golden import archive, symbols
 from tests.golden.logs import FOLDER
 from tests.processes.nodes import Cluster
 
@@ -24,14 +23,6 @@ SOCKETS = shutil.ignore_patterns("*.sock")
 
 def path_of(level: int) -> Path:
     return FOLDER / f"directory-{level}.tar.xz"
-
-
-def extract(level: int, directory: Path) -> dict[str, list[str]]:
-    """Unpack the archive, and return the bodies that each queue must deliver."""
-    with tarfile.open(path_of(level)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
-        archive.extractall(directory)
-    return json.loads((directory / "expected.json").read_text())
 
 
 def checkpoint_and_log(node_directory: Path) -> tuple[int, int]:
@@ -52,18 +43,9 @@ async def record(level: int) -> None:
             (directory / "expected.json").write_text(json.dumps(await _run_and_kill(directory), indent=1))
             saved, last = checkpoint_and_log(directory / "n1")
             if last - saved >= UNAPPLIED_MIN:
-                with tarfile.open(path_of(level), "w:xz") as archive:
-                    for name in ("n1", "expected.json"):
-                        archive.add(directory / name, name, filter=_anonymous)
+                archive.pack(path_of(level), directory, "n1", "expected.json")
                 return
     raise SystemExit("Every attempt ended with a checkpoint of the whole log. Try again on a quieter machine.")
-
-
-def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    if member.name == "n1/tls":  # certificates expire, and a single node makes new ones
-        return None
-    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
-    return member
 
 
 async def _run_and_kill(directory: Path) -> dict[str, list[str]]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from tests.golden import directory, symbols
+from tests.golden import archive, directory, symbols
 from tests.processes.nodes import Cluster, eventually
 
 RELEASED = range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1)
@@ -12,7 +14,7 @@ RELEASED = range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1)
 
 @pytest.mark.parametrize("level", RELEASED)
 def test_golden_directory_has_a_checkpoint_and_entries_after_it(level, tmp_path):
-    directory.extract(level, tmp_path)
+    archive.extract(directory.path_of(level), tmp_path)
     saved, last = directory.checkpoint_and_log(tmp_path / "n1")
     assert saved > len(directory.QUEUES)
     assert last - saved >= directory.UNAPPLIED_MIN
@@ -21,9 +23,11 @@ def test_golden_directory_has_a_checkpoint_and_entries_after_it(level, tmp_path)
 @pytest.mark.processes
 @pytest.mark.parametrize("level", RELEASED)
 async def test_golden_directory_delivers_every_message_once(level, tmp_path):
-    expected = directory.extract(level, tmp_path)
+    cluster = Cluster(tmp_path, 1, directory.OPTIONS)
+    cluster.nodes["n1"].environment |= archive.extract(directory.path_of(level), tmp_path)
+    expected = json.loads((tmp_path / "expected.json").read_text())
     delivered = {name: [] for name in expected}
-    async with Cluster(tmp_path, 1, directory.OPTIONS) as cluster:
+    async with cluster:
 
         async def drained():
             for name, bodies in delivered.items():

@@ -78,7 +78,8 @@ async def check_load(api, acknowledged):
 
 async def check_replicas(cluster):
     """All replicas have one state, and none got there by being declared damaged."""
-    await cluster.same_digest()
+    for shard, digests in (await cluster.digests()).items():
+        assert len({*digests.values()}) == 1, f"the states of shard {shard} differ: {digests}"
     for node in cluster.nodes.values():
         assert '"critical"' not in node.log.read_text(), f"see {node.log}"
 
