@@ -12,7 +12,7 @@ _CLUSTER = {
     "node": "n1",
     "nodes": [{"name": f"n{n}", "address": f"10.0.0.{n}:7800", "reachable": True, "role": "voter"} for n in (1, 2, 3)],
     "shards": [{"shard": 0, "leader": "n1", "term": 2, "commit_index": 812, "applied_index": 812}],
-    "level": 8,
+    "level": 9,
 }
 _DIGEST = {"shard": 0, "applied_index": 812, "digest": "5f1c9a7e03b2d846", "records": 57}
 _CHANGE = {
@@ -65,7 +65,7 @@ OPERATOR_EXAMPLES = (
     Example("PUT /v1/cluster/members/n4", _ADDRESS, response={"name": "n4", **_ADDRESS}),
     Example("PATCH /v1/cluster/members/n4", _NEW_ADDRESS, response={"name": "n4", **_NEW_ADDRESS}),
     Example("DELETE /v1/cluster/members/n4", response={"name": "n4"}),
-    Example("PUT /v1/cluster/level", {"level": 8}, response={"level": 8}),
+    Example("PUT /v1/cluster/level", {"level": 9}, response={"level": 9}),
     Example("POST /v1/cluster/resync", {"source": "n1"}, 202, {"source": "n1", "nodes": ["n2", "n3"]}),
     Example("GET /v1/cluster/backup", response=_BACKUP),
     Example("DELETE /v1/cluster/backup", status=204),
