@@ -6,10 +6,11 @@ import re
 import signal
 from typing import NamedTuple
 
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
+from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import Session
 from tests.releases.data.upgrade import stop
+from tests.shards.cluster import ShardedCluster
 from trimaran.cluster.raft.tuning import Tuning
 
 MIB = 1 << 20
@@ -24,11 +25,11 @@ class Result(NamedTuple):
     output: str
 
 
-class RollingCluster(Cluster):
+class RollingCluster(ShardedCluster):
     """Records every request for a queue that a running node does not answer with success."""
 
-    def __init__(self, directory, release):
-        super().__init__(directory, extra=SETTINGS)
+    def __init__(self, directory, release, count=3, extra=()):
+        super().__init__(directory, count, (*SETTINGS, *extra))
         release.install(*self.nodes.values())
         self.running = list(self.nodes)
         """The nodes that a load balancer would use: ready, and not told to stop."""

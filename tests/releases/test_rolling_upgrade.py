@@ -20,12 +20,15 @@ from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import BALLAST, RollingCluster, force_snapshot
 from trimaran.storage.levels import LEVEL_MAX
 
+ROLLING = [each for each in RELEASES.values() if each.rolling_upgrade and each.level < LEVEL_MAX]
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.parametrize(
         "release",
-        [each for each in RELEASES.values() if each.rolling_upgrade and each.level < LEVEL_MAX],
-        ids=lambda release: release.name,
+        [
+            pytest.param(each, id=each.name, marks=() if each is ROLLING[-1] else pytest.mark.extended)
+            for each in ROLLING
+        ],
     ),
 ]
 

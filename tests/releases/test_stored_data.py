@@ -12,8 +12,10 @@ from tests.releases.data.session import Session
 
 pytestmark = pytest.mark.processes
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
+QUICK = (next(iter(RELEASES)), [*RELEASES][-1])
+"""The oldest and the newest release. Those in between are extended tests."""
 UPGRADES = [
-    *(pytest.param(name, False, id=name) for name in RELEASES),
+    *(pytest.param(name, False, id=name, marks=() if name in QUICK else pytest.mark.extended) for name in RELEASES),
     *(
         pytest.param(name, True, id=f"{name}-finished", marks=pytest.mark.extended)
         for name, release in RELEASES.items()
