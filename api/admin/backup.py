@@ -23,7 +23,7 @@ class BackupStatusOut(msgspec.Struct):
     last_backup: Annotated[Time | None, describe("The time of the newest restore point; null if none was reported.")]
     every_ms: Annotated[Count, describe("The interval at which backups are expected; 0 if they are not scheduled.")]
     restored_to: Annotated[Time | None, describe("The time of the restore point; null if this is not a restore.")]
-    paused: Annotated[bool, describe("Whether the cluster refuses sends and receives until it is resumed.")]
+    paused: Annotated[bool, describe("Whether any shard refuses sends and receives until it is resumed.")]
 
 
 async def get_backup_status(request: web.Request) -> web.Response:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import astuple, replace
 
+from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.quotas import ListQuotas, QuotaList
@@ -43,7 +44,7 @@ _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] 
 """For each list: its outcome, whose only field has the items, and the name of an item."""
 
 _GATHERED = frozenset(
-    {*_PAGES, FindFailingSchedules, FindStuckMessages, ListQuotas, GetRegistration, ListRegistrations}
+    {*_PAGES, FindFailingSchedules, FindStuckMessages, ListQuotas, GetRegistration, ListRegistrations, GetBackupStatus}
 )
 
 
@@ -94,6 +95,8 @@ class Gathering(NamedTuple):
                 return await self._stuck_messages(query)
             case GetRegistration() | ListRegistrations():
                 return await self._registrations(query)
+            case GetBackupStatus():
+                return await self._backup_status(query)
             case _:
                 return await self._quotas()
 
@@ -170,6 +173,16 @@ class Gathering(NamedTuple):
                     by_id[copy.id].seen_ms = max(by_id[copy.id].seen_ms, copy.seen_ms)
                     waiting[copy.id] += copies.waiting[at] if copies.waiting else 0
         return RegistrationList(listed.registrations, None if listed.waiting is None else list(waiting.values()))
+
+    async def _backup_status(self, query: GetBackupStatus) -> Outcome:
+        """Shard 0 records the backups. The cluster counts as paused while any shard is."""
+        status = await self.ask(0, query)
+        assert isinstance(status, BackupStatus)
+        if status.restore is None or status.restore.is_paused:
+            return status
+        found = await all_of(self.ask_optional(shard, query) for shard in self.shards)
+        is_paused = any(isinstance(each, BackupStatus) and each.restore and each.restore.is_paused for each in found)
+        return replace(status, restore=replace(status.restore, is_paused=is_paused))
 
     async def _quotas(self) -> Outcome:
         listed = await self.ask(0, ListQuotas())

@@ -15,15 +15,34 @@ from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.quotas import ListQuotas, QuotaList
 from trimaran.storage.operations.shards.operations import CopyQuotas
 
+_INDEX_BITS = 48
+"""A copy's version has the log index in these low bits, and above them the number of forced recoveries of shard 0. A
+recovery can shorten the log, and the data shards ignore a version below the one that they have.
+"""
+
 
 class QuotaCopier:
     """Remembers what each shard has reported and was sent, so that an idle cluster logs nothing."""
 
-    def __init__(self, ask: Callable[[int, Operation], Awaitable[Outcome | None]]) -> None:
-        """`ask` submits an operation to a shard, and returns None if that shard is unavailable."""
-        self._ask = ask
+    def __init__(
+        self,
+        ask: Callable[[int, Operation], Awaitable[Outcome | None]],
+        recovery_count: Callable[[int], int] = lambda shard: 0,
+    ) -> None:
+        """`ask` submits an operation to a shard, and returns None if that shard is unavailable.
+
+        `recovery_count` returns how often a shard has been recovered by force, which may have lost it a copy.
+        """
+        self._ask, self._recovery_count = ask, recovery_count
         self._reported: dict[int, QuotaList] = {}
-        self._sent: dict[int, CopyQuotas] = {}
+        self._sent: dict[int, tuple[CopyQuotas, int]] = {}
+        """The latest copy that each shard has accepted, and its recovery count at the time."""
+
+    def _version(self, index: int) -> int:
+        return self._recovery_count(0) << _INDEX_BITS | index
+
+    def _has(self, shard: int, copy: CopyQuotas) -> bool:
+        return self._sent.get(shard) == (copy, self._recovery_count(shard))
 
     async def copy(self, shards: Sequence[int], access_index: int | None = None) -> None:
         """Update every data shard that is available. An unavailable one keeps counting with its last known usage.
@@ -31,7 +50,7 @@ class QuotaCopier:
         `access_index` is that of shard 0's leader, if known. It saves all requests while there are no quotas.
         """
         if access_index is not None and all(
-            self._sent.get(each) == CopyQuotas(access_index, [], []) for each in shards
+            self._has(each, CopyQuotas(self._version(access_index), [], [])) for each in shards
         ):
             return
         defined = await self._ask(0, ListAccessKeys())
@@ -51,6 +70,7 @@ class QuotaCopier:
     async def _update(self, shard: int, defined: AccessKeyList) -> None:
         others = [part for other, part in self._reported.items() if other != shard]
         elsewhere = [total_usage(quota.pattern, others) for quota in defined.quotas]
-        copy = CopyQuotas(defined.changed_index, defined.quotas, elsewhere)
-        if copy != self._sent.get(shard) and type(await self._ask(shard, copy)) is Done:
-            self._sent[shard] = copy
+        copy = CopyQuotas(self._version(defined.changed_index), defined.quotas, elsewhere)
+        recoveries = self._recovery_count(shard)
+        if not self._has(shard, copy) and type(await self._ask(shard, copy)) is Done:
+            self._sent[shard] = copy, recoveries

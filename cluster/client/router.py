@@ -30,6 +30,7 @@ from trimaran.cluster.client.own_replicas import OwnReplicas
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.resume import resume_all
 from trimaran.cluster.client.shard_problems import (
     ShardReports,
     find_change_notes,
@@ -38,6 +39,7 @@ from trimaran.cluster.client.shard_problems import (
     settled_replicas,
 )
 from trimaran.cluster.client.status import ShardStatus, Status
+from trimaran.cluster.forced_recoveries import recovery_count
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse, Report
 from trimaran.cluster.raft.names import node_of
@@ -104,6 +106,10 @@ class ShardRouter(ClusterClient):
     def client_of(self, shard: int) -> ClusterClient:
         """Return the client of one shard, for its control requests and reports. Use `submit_to` for operations."""
         return self.data_shards[shard] if shard else self
+
+    def recovery_count(self, shard: int) -> int:
+        """Return how often a shard has been recovered by force, according to its replicas' reports."""
+        return recovery_count(max((each.term for each in self.client_of(shard).reports().values()), default=0))
 
     def own_replicas(self) -> dict[str, ClusterClient]:
         """Return the data replicas that this node should run, by name, each with the client that connects to it."""
@@ -207,6 +213,8 @@ class ShardRouter(ClusterClient):
     ) -> Reply[OutcomeT | Refused]:
         """Submit an operation to the shard of its names, or to shard 0 if it has none. See `ClusterClient.submit`."""
         began_s, version = time.monotonic(), self.layout.shard_map.version
+        if type(operation) is ResumeCluster:
+            return await resume_all(self, timeout_ms)
         if self.data_shards:
             reply = await self._route(operation, block, timeout_ms)
         else:
@@ -261,14 +269,17 @@ class ShardRouter(ClusterClient):
     async def _submit_unnamed(self, operation: Operation, block: bytes, timeout_ms: int) -> Reply[Any]:
         """Submit an operation to shard 0, and pass its effect on to the data shards if they need it."""
         inner = operation.operation if type(operation) is Keyed else operation
-        if type(inner) is ResumeCluster:  # shard 0 comes last, so that it shows the pause for as long as any remains
-            await all_of(self.submit_to(shard, inner, timeout_ms=timeout_ms) for shard in self.data_shards)
         reply = await self.submit_to(0, operation, block, timeout_ms=timeout_ms)
-        if type(reply.outcome) is Refused:
+        is_quota = isinstance(inner, PutQuota | DeleteQuota)
+        if type(reply.outcome) is Refused or not (is_quota or isinstance(inner, PutRegistration | DeleteRegistration)):
             return reply
-        if isinstance(inner, PutQuota | DeleteQuota):
-            await QuotaCopier(self.ask_optional).copy(list(self.data_shards))
-        elif isinstance(inner, PutRegistration | DeleteRegistration):
+        # The leader has reported any earlier map before this reply. The controller updates the shards of later ones.
+        if self.is_map_outdated:
+            with suppress(ClusterError):
+                await self.read_map(timeout_ms=SIDE_TIMEOUT_MS)
+        if is_quota:
+            await QuotaCopier(self.ask_optional, self.recovery_count).copy(list(self.data_shards))
+        else:
             await all_of(self.ask_optional(shard, inner) for shard in self.data_shards)
         return reply
 

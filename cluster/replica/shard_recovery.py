@@ -18,16 +18,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from trimaran.cluster.forced_recoveries import TERM_GAP
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.layout import Layout
 from trimaran.cluster.replica.recovery import NotRecoverableError, Survivor, SurvivorShard, summarize
 from trimaran.storage.placement import read_placement
-
-TERM_GAP = 1_000_000
-"""Terms that a recovered shard skips. Its leader then outranks any that the lost replicas had or may elect, and a
-backup cannot mistake its new entries for lost ones.
-"""
 
 
 class ShardRecovery(NamedTuple):

@@ -14,6 +14,7 @@ from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.shards.lost_changes import LostChanges
 from trimaran.cluster.shards.recovered import drop_lost_replicas
 from trimaran.cluster.shards.registration_copies import RegistrationCopier
 from trimaran.storage.operations.levels import RaiseLevel
@@ -44,8 +45,8 @@ class Upkeep:
 
     def __init__(self, router: ShardRouter) -> None:
         self._router = router
-        self._quotas = QuotaCopier(router.ask_optional)
-        self._registrations = RegistrationCopier(router)
+        self._quotas = QuotaCopier(router.ask_optional, router.recovery_count)
+        self._registrations, self._lost_changes = RegistrationCopier(router), LostChanges(router)
         self._handover_s = time.monotonic()
 
     async def run(self) -> None:
@@ -56,8 +57,9 @@ class Upkeep:
         while True:
             await asyncio.sleep(UPKEEP_S)
             if not router.is_on_leader:
-                self._quotas = QuotaCopier(router.ask_optional)
+                self._quotas = QuotaCopier(router.ask_optional, router.recovery_count)
                 continue
+            await self._lost_changes.repair()
             change = router.shard_map.change
             if change is None or change.phase == "copying":  # until the cleanup ends, both shards count the same names
                 await self._quotas.copy(list(router.data_shards), router.access_index())
