@@ -48,7 +48,10 @@ class StoredMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class GarbledMessage(StoredMessage, frozen=True, gc=False):
-    """A message that already failed its checksum when it was logged. It can be inspected, but is never delivered."""
+    """A message that fails its checksum on every replica: it was logged that way, or it was salvaged.
+
+    It can be inspected, but is never delivered.
+    """
 
 
 @cache
@@ -117,6 +120,12 @@ def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
             raise BadChecksumError(f"a message of {end - begin} bytes does not match its checksum")
         yield StoredMessage(message, body_bytes)
         begin = end
+
+
+def is_intact_message(row: bytes | bytearray | memoryview, data: bytes | bytearray | memoryview) -> bool:
+    """Whether `data` has the size and the checksum that its table `row` records."""
+    body_bytes, properties_bytes, checksum = _table(1).unpack_from(row)
+    return bool(body_bytes + properties_bytes == len(data) and crc32(data) == checksum)
 
 
 def unchecked_body(block: bytes | memoryview, count: int, position: int) -> memoryview:

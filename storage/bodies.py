@@ -8,12 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
+from typing import NamedTuple
 
 from trimaran.storage.base.protocols import State
-from trimaran.storage.block import ROW_BYTES, BadChecksumError, GarbledMessage, StoredMessage, messages_at, table
+from trimaran.storage.block import (
+    ROW_BYTES,
+    BadChecksumError,
+    GarbledMessage,
+    StoredMessage,
+    is_intact_message,
+    messages_at,
+    table,
+)
 from trimaran.storage.properties import Properties, encode_properties
 from trimaran.storage.records import BlockSlice, Chunk
-from trimaran.storage.work.segments import slice_blocks
+from trimaran.storage.work.segments import message_sizes, slice_blocks
 
 NEAR_BYTES = 4096
 """The largest gap that is read along with the data, to avoid a second read."""
@@ -22,6 +31,14 @@ _BINARY = encode_properties(Properties(binary=True))
 
 Range = tuple[int, int]
 """A byte range of a log entry, as (offset, size)."""
+
+
+class Location(NamedTuple):
+    """A message in a log entry: the offset of its table row, and the offset and size of its data."""
+
+    row: int
+    place: int
+    size: int
 
 
 def ranges(block: BlockSlice) -> list[Range]:
@@ -36,12 +53,13 @@ def ranges(block: BlockSlice) -> list[Range]:
     return [(rows_place, rows_bytes), (block.place, block.size)]
 
 
-def read_block(state: State, index: int, block: BlockSlice) -> Iterator[StoredMessage]:
-    """Read the messages of `block` from the log entry, and verify them.
+def read_block(state: State, chunk: Chunk, block: BlockSlice, first: int) -> Iterator[StoredMessage]:
+    """Read and verify the messages of `block`, which starts at position `first` of `chunk`.
 
-    Raises `BadChecksumError` if the log is damaged. A message that was corrupted before it was logged is returned as a
+    Raises `BadChecksumError` if the log is damaged. A message that fails its checksum in an intact log is returned as a
     `GarbledMessage`.
     """
+    index = chunk.index
     found = [state.read(index, offset, size) for offset, size in ranges(block)]
     data = memoryview(found[-1])[-block.size :] if block.size else memoryview(b"")
     rows, done = table(found[0], block.count), 0
@@ -56,18 +74,42 @@ def read_block(state: State, index: int, block: BlockSlice) -> Iterator[StoredMe
         if found != [state.read_checked(index, offset, size) for offset, size in ranges(block)]:
             error.entry = index
             raise
-        yield from islice(_one_by_one(rows, data), done, None)
+        yield from islice(_one_by_one(found[0], data, _sizes(chunk, block, first)), done, None)
 
 
-def _one_by_one(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessage]:
-    """Yield messages one at a time. Garbled ones are marked as binary: their text and properties may not decode."""
-    for place in range(0, len(rows), 3):
-        body_bytes, properties_bytes, _ = row = rows[place : place + 3]
-        try:
-            yield from messages_at(row, data)
-        except BadChecksumError:
-            yield GarbledMessage(memoryview(bytes(data[:body_bytes]) + _BINARY), body_bytes)
-        data = data[body_bytes + properties_bytes :]
+def _one_by_one(rows: bytes, data: memoryview, sizes: Iterable[int]) -> Iterator[StoredMessage]:
+    """Yield messages one at a time. `sizes` comes from the state, because the `rows` may be damaged too.
+
+    Garbled messages are marked as binary: their text and properties may not decode.
+    """
+    for position, size in enumerate(sizes):
+        row, message, data = rows[ROW_BYTES * position : ROW_BYTES * (position + 1)], data[:size], data[size:]
+        body_bytes, properties_bytes, _ = table(row, 1)
+        if is_intact_message(row, message):
+            yield StoredMessage(message, body_bytes)
+        else:
+            body = message[:body_bytes] if body_bytes + properties_bytes == size else message
+            yield GarbledMessage(memoryview(bytes(body) + _BINARY), len(body))
+
+
+def _sizes(chunk: Chunk, block: BlockSlice, first: int) -> tuple[int, ...]:
+    """Return the logged size of each message of `block`. An edited message is alone in its chunk."""
+    return (block.size,) if block.count == 1 else message_sizes(chunk, first, block.count)
+
+
+def locations_of(chunks: Iterable[Chunk]) -> set[Location]:
+    """Return the locations of the messages of `chunks`, which belong to one log entry."""
+    found = set()
+    for chunk in chunks:
+        for first, end in _runs(chunk):
+            position = first
+            for block in slice_blocks(chunk, first, end - first):
+                place = block.place
+                for number, size in enumerate(_sizes(chunk, block, position), block.first):
+                    found.add(Location(block.offset + ROW_BYTES * number, place, size))
+                    place += size
+                position += block.count
+    return found
 
 
 def live_ranges_of(chunks: Iterable[Chunk]) -> list[Range]:

@@ -80,7 +80,8 @@ def read_messages(state: State, chunk: Chunk, first: int, end: int) -> Iterator[
     """Read and verify the messages at positions `first` … `end - 1` of a chunk."""
     properties = None if chunk.extras is None else chunk.extras.properties
     for block in slice_blocks(chunk, first, end - first):
-        found = read_block(state, chunk.index, block)
+        found = read_block(state, chunk, block, first)
+        first += block.count
         if properties is None:
             yield from found
         else:  # the edited properties replace those in the log

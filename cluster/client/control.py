@@ -18,6 +18,7 @@ from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.clock_problems import find_clock_problems
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD, ClusterError
 from trimaran.cluster.client.full_stores import find_full_stores
+from trimaran.cluster.client.known_damage import find_known_damage
 from trimaran.cluster.client.links import Leader, Links
 from trimaran.cluster.client.problems import (
     WRONG_SEAL_KEY,
@@ -192,7 +193,7 @@ class ControlClient:
 
     def _find_notes(self, status: Status) -> list[Finding]:
         """Return the findings that `Status.warnings` leaves out, because scripts wait for those to clear."""
-        return list(find_upgrade_notes(status))
+        return [*find_known_damage(status), *find_upgrade_notes(status)]
 
     def _find_problems(self, status: Status) -> list[Finding]:
         notices = self._certificate_notices()

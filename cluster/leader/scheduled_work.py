@@ -59,10 +59,10 @@ class ScheduledWork:
         If this leader fails first, the next one finds them again after their lease has expired.
         """
         _log.error(
-            "dead-lettering messages that were corrupted before they were stored",
+            "dead-lettering messages that are damaged on every replica",
             queue=nack.queue,
             ids=[claim.message_id for claim in nack.claims],
-            remedy="send them again, and test the nodes' memory",
+            remedy="send them again, and run trimaran doctor; if it reports no damage, test the nodes' memory",
         )
         self._nacks.append(nack)
         self._next_ms = None

@@ -90,6 +90,8 @@ class ScrubReport(msgspec.Struct, frozen=True):
 
     `bytes` counts the bytes verified. `began_ms` and `ended_ms` refer to the last complete pass. `disagreement` is set
     if the replicas' states differ and no majority agrees. `ailing` maps each replica known to be damaged to the cause.
+    `damaged_messages` counts the stored messages that are damaged on every replica. `known_finding` is the result of a
+    check that keeps failing although no repair helps. The replica serves in spite of both.
     """
 
     bytes: int = 0
@@ -100,6 +102,8 @@ class ScrubReport(msgspec.Struct, frozen=True):
     repairs: int = 0
     disagreement: str | None = None
     ailing: dict[str, str] = {}
+    damaged_messages: int = 0
+    known_finding: str | None = None
 
 
 class Notice(msgspec.Struct, array_like=True, frozen=True):

@@ -279,6 +279,8 @@ class PatchRequest(msgspec.Struct, array_like=True, frozen=True, tag=23):
     urgent: ClassVar[bool] = True
     number: int
     holes: list[DamagedEntry]
+    wants_damaged: bool = False
+    """Whether the response should include the copies that are damaged too."""
 
 
 class PatchResponse(msgspec.Struct, array_like=True, frozen=True, tag=24):
@@ -287,6 +289,10 @@ class PatchResponse(msgspec.Struct, array_like=True, frozen=True, tag=24):
     urgent: ClassVar[bool] = True
     number: int
     patches: list[Patch]
+    damaged: list[Patch] = []
+    """The unverified bytes, possibly none, of the requested entries that are damaged or missing at the sender too."""
+    shared_cause: str = ""
+    """In response to a `ResetRequest`, with `number` 0: the sender has this finding about its own state too."""
 
 
 _Consensus = (

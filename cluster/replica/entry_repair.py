@@ -4,6 +4,9 @@ The replica works through the entries in batches, and requests each batch from o
 neither a leader nor a majority, and a peer with other damaged entries responds like any other. An entry is therefore
 lost only if every copy of it is damaged. The replica forgets no vote and no entry, so it still counts towards the
 quorum.
+
+If every voter confirms that its copy is damaged or missing too, the entry is salvaged from those copies
+(`storage.database.salvage`). A voter that does not respond may have an intact copy, so the replica waits for it.
 """
 
 from __future__ import annotations
@@ -32,17 +35,36 @@ this replica may catch up and learn that the entries are no longer needed.
 """
 
 
+SALVAGE_PASS = 2
+"""The first pass without progress in which entries are salvaged, so that one failed read of a peer loses nothing."""
+
+
 def read_patches(holes: EntryRepair | None, request: PatchRequest) -> PatchResponse:
     """Read this replica's intact copies of the entries that a peer requests. `holes` is None if no store is open."""
-    patches = [] if holes is None else [holes.read_patch(hole) for hole in request.holes]
-    return PatchResponse(request.number, [patch for patch in patches if patch is not None])
+    response = PatchResponse(request.number, [], [])
+    if holes is not None:
+        for hole in request.holes:
+            if (patch := holes.read_patch(hole)) is not None:
+                response.patches.append(patch)
+            elif request.wants_damaged and (copy := holes.read_damaged_copy(hole)) is not None:
+                response.damaged.append(copy)
+    return response
 
 
 class EntryRepairer:
     """Requests the damaged entries of one open store until all are repaired. Call its methods between ticks."""
 
-    def __init__(self, holes: EntryRepair, entries: Iterable[int], post: Callable[[str, Message], None]) -> None:
-        self._holes, self._post = holes, post
+    def __init__(
+        self,
+        name: str,
+        holes: EntryRepair,
+        entries: Iterable[int],
+        *,
+        post: Callable[[str, Message], None],
+        on_patched: Callable[[list[int]], None],
+    ) -> None:
+        """`on_patched` is called with the indexes of entries that have been repaired or salvaged."""
+        self._name, self._holes, self._post, self._on_patched = name, holes, post, on_patched
         self.entries = set(entries)
         """Indexes of the entries that are still damaged."""
         self._waiting = deque[int]()
@@ -50,7 +72,11 @@ class EntryRepairer:
         self._batch: list[DamagedEntry] = []
         self._untried: list[str] = []
         """Peers that have not been asked for this batch yet."""
+        self._damaged_copies: dict[str, dict[int, Patch]] = {}
+        """The peers' damaged copies of this batch, by peer and index."""
         self._connected: set[str] = set()
+        self._voters: Set[str] = set()
+        """The other voters."""
         self._number = self._passes = 0
         self.next_s = -inf
         """Monotonic time at which `step` must run even if no message arrives."""
@@ -65,10 +91,12 @@ class EntryRepairer:
         if type(message) is PatchResponse:
             self._apply_patches([patch for patch in message.patches if patch.entry in self.entries])
             if message.number == self._number:
+                self._damaged_copies[node] = {copy.entry: copy for copy in message.damaged}
                 self.next_s = now_s
 
-    def step(self, connected: Set[str], now_s: float) -> bool:
-        """Send the next request if it is due. Return whether all entries are repaired."""
+    def step(self, connected: Set[str], voters: Set[str], now_s: float) -> bool:
+        """Send the next request if it is due. Return whether all entries are repaired. `voters` are the other ones."""
+        self._voters = voters
         if connected != self._connected:
             self._connected, self._passes = set(connected), 0
         if self.entries and now_s >= self.next_s:
@@ -82,13 +110,31 @@ class EntryRepairer:
         self._untried = [node for node in self._untried if node in self._connected]
         self._number += 1
         if self._batch and self._untried:
-            self._post(self._untried.pop(), PatchRequest(self._number, self._batch))
+            self._post(self._untried.pop(), PatchRequest(self._number, self._batch, self._may_salvage))
             self.next_s = now_s + RESPONSE_TIMEOUT_S
         else:
+            if self._may_salvage:
+                self._salvage_batch()
             self._batch = []
             self.next_s = now_s if self._waiting else now_s + RETRY_S
 
+    @property
+    def _may_salvage(self) -> bool:
+        return self._voters <= self._connected and (self._passes >= SALVAGE_PASS or not self._voters)
+
+    def _salvage_batch(self) -> None:
+        """Salvage the entries of which every voter has sent a damaged copy."""
+        patches = []
+        for hole in self._batch:
+            copies = {node: self._damaged_copies.get(node, {}).get(hole.entry) for node in self._voters}
+            copies[self._name] = self._holes.read_damaged_copy(hole)
+            found = [copy for _, copy in sorted(copies.items()) if copy is not None]
+            if len(found) == len(copies) and (patch := self._holes.salvaged_patch(hole, found)) is not None:
+                patches.append(patch)
+        self._store_patches(patches)
+
     def _begin_batch(self) -> None:
+        self._damaged_copies = {}
         if not self._waiting:
             self._waiting.extend(sorted(self.entries))
             self._passes += 1
@@ -108,6 +154,12 @@ class EntryRepairer:
         return self._holes.read_patch(hole) if hole.ranges else Patch(hole.entry, hole.fingerprint, [])
 
     def _apply_patches(self, patches: list[Patch]) -> None:
-        if patches and (repaired := self._holes.apply_patches(patches)):
-            self.entries.difference_update(repaired)
+        if self._store_patches(patches):
             self._passes = 0
+
+    def _store_patches(self, patches: list[Patch]) -> bool:
+        """Return whether any entry was repaired."""
+        repaired = self._holes.apply_patches(patches) if patches else []
+        self.entries.difference_update(repaired)
+        self._on_patched(repaired)
+        return bool(repaired)

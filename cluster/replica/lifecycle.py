@@ -7,6 +7,7 @@ Each kind of damage has its own repair. If that fails, the replica falls back to
     state does not open     moved aside once a reset is approved; the log is kept and the replica is marked as lost
     anything else           the whole store is moved aside once a reset is approved
 
+Damage that every replica has is not repaired again: the replica serves in spite of it (`cluster.replica.known_damage`).
 A healthy store that leaves no free space for a snapshot is deleted once a reset is approved.
 
 The damage record is written before any repair starts. It is removed when the repair is durable, or when the replacement
@@ -18,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from math import inf
 from pathlib import Path
 
@@ -27,10 +29,11 @@ from trimaran.cluster.metrics import ProcessMetrics, ReplicaMetrics, ShardMetric
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.membership import Membership
-from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, SnapshotChunk
+from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, ResetRequest, SnapshotChunk
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.replica.entry_repair import EntryRepairer, read_patches
+from trimaran.cluster.replica.known_damage.tracker import KnownDamage
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.cluster.replica.resync import StateResync
@@ -110,6 +113,7 @@ class Lifecycle:
             monotonic,
         )
         self.counters = ScrubCounters()
+        self._known = KnownDamage(directory, self.counters)
         self.store: DiskStore | None = None
         self._record = read_damage_record(directory)
         self._was_lost = False
@@ -122,6 +126,8 @@ class Lifecycle:
         self._resync_attempts, self._next_resync_s = 0, -inf
         self._is_state_aside = False
         self.replica = self._open()
+        if self._known.tolerance.finding and isinstance(self.replica, Replica):
+            self.replica.scrub.verify_log()  # an upgrade may have corrected the check
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
@@ -130,6 +136,7 @@ class Lifecycle:
         self._close()
         try:
             store = self.store = self._open_store()
+            store.tolerate(self._known.tolerance)
             self._mark_lost_if_needed(store)
         except DamageError as error:
             self._close()
@@ -155,9 +162,9 @@ class Lifecycle:
     def _mark_lost_if_needed(self, store: DiskStore) -> None:
         """Mark the replica as lost if it may have forgotten votes or acknowledged entries.
 
-        Raises `DamageError` if the store is damaged and there are no other voters.
+        Raises `DamageError` if the store is damaged beyond salvage and there are no other voters.
         """
-        if self._is_alone and (store.has_lost_data or store.damage is not None):
+        if self._is_alone and (store.has_lost_data or (store.damage and not store.is_salvageable_alone(store.damage))):
             raise store.damage or DamageError("the log has lost entries that were acknowledged")
         is_empty = self._record is not None and store.checkpoint_index == 0 and store.last_index <= 1
         is_new = is_empty or (store.is_stateless and not self._is_alone)
@@ -176,6 +183,11 @@ class Lifecycle:
     @property
     def _is_alone(self) -> bool:
         return self._membership.voters.keys() == {self._name}
+
+    @property
+    def _other_voters(self) -> set[str]:
+        """The other voters, in the current membership and in the last one that was known to be in effect."""
+        return {*self._membership.voters, *self.replica.engine.membership.voters} - {self._name}
 
     @property
     def _latest_membership(self) -> Membership:
@@ -207,6 +219,7 @@ class Lifecycle:
 
     def _set_record(self, record: DamageRecord) -> DamageRecord:
         self._record, self._repair = record, None
+        self._known.on_new_record()
         if not self._write_record(record):
             _log.error("cannot record the damage: the disk is full", remedy="free up disk space for the repair")
         return record
@@ -233,6 +246,10 @@ class Lifecycle:
     def deliver(self, node: str, message: Message) -> None:
         """Queue a message from another replica for the next tick."""
         kind = type(message)
+        if type(message) is ResetRequest and self._known.has_seen(message.cause, self._record):
+            self._post(node, PatchResponse(0, [], shared_cause=message.cause))
+            if message.cause == self._known.tolerance.state_cause:
+                return  # this replica could not supply an intact state, so it must not approve the reset
         if (
             kind is PatchRequest
             or kind is PatchResponse
@@ -289,6 +306,9 @@ class Lifecycle:
         for node, message in inbox:
             if type(message) is PatchRequest:
                 self._post(node, read_patches(self.store, message))
+            elif type(message) is PatchResponse and message.shared_cause:
+                if self._record is not None and self._record.cause == message.shared_cause:
+                    self._known.on_shared(node)
             elif self._repair is not None:
                 self._repair.on_message(node, message, self._monotonic())
 
@@ -297,6 +317,8 @@ class Lifecycle:
             self._record_damage(replica.scrub.damage, replica.scrub.damaged_entries)
         elif replica.damage is not None and self._record is None:
             self._record_divergence(replica.damage)
+        if self.store is not None:
+            self._known.step(self.store, self._monotonic())
         is_lost = replica.engine.is_lost
         if is_lost and not self._was_lost:
             self._was_lost = True
@@ -353,10 +375,10 @@ class Lifecycle:
     def _on_bad_checksum(self, error: BadChecksumError) -> None:
         """Recover after reading a message whose checksum does not match.
 
-        The log entry that holds the message is repaired. If the entry is intact on a second read, or there are no peers
-        to repair from, the store is reopened and verified.
+        The log entry that holds the message is repaired. If the entry is intact on a second read, the store is reopened
+        and verified.
         """
-        if not self._is_alone and (damage := self._damage_of(error.entry)) is not None:
+        if (damage := self._damage_of(error.entry)) is not None:
             self._on_damage(damage)
             return
         now_s = self._monotonic()
@@ -387,8 +409,12 @@ class Lifecycle:
         Each time the same damage recurs, fall back one step: first to a replica that is marked as damaged, then to a
         stub, then to a stub without a store.
         """
+        if error is self._pending_error and str(error) == self._known.tolerance.state_cause:
+            self.replica = self._open()  # only a local read has failed
+            return
         if self._is_alone:
-            raise error
+            self._salvage_alone(error)
+            return
         known = self._record
         if self._record_damage(str(error), error.entries) is not known:
             self.replica = self._open()
@@ -398,19 +424,38 @@ class Lifecycle:
             self._close()
             self.replica = self._create_stub(error)
 
+    def _salvage_alone(self, error: DamageError) -> None:
+        """Reopen the store of the only voter, so that the next tick salvages the entries. Otherwise raise `error`."""
+        if error.entries:
+            self._record_damage(str(error), error.entries)
+            self.replica = self._open()
+        if self.store is None or not error.entries or not self.store.is_salvageable_alone(error):
+            raise error
+
     def _step_repair(self, record: DamageRecord) -> bool:
         """Run the next step of the repair. Return whether the replica was replaced."""
         replica, now_s = self.replica, self._monotonic()
+        is_usable = self.store is not None and self.store.damage is None
+        if is_usable and self._known.accept_if_shared(record, self._other_voters, now_s):
+            self._remove_record()
+            self.replica = self._open()
+            return True
         if self._repair is None and self.store is not None:
             if record.entries:
-                self._repair = EntryRepairer(self.store, record.entries, self._post)
+                on_patched = partial(self._known.on_patched, self.store)
+                self._repair = EntryRepairer(
+                    self._name, self.store, record.entries, post=self._post, on_patched=on_patched
+                )
             elif now_s >= self._next_resync_s and isinstance(replica, RepairStub):
                 self._repair = StateResync(self.store, self._resync_attempts, self._post, now_s, record)
             elif now_s >= self._next_resync_s and isinstance(replica, Replica) and replica.may_resync:
                 self.replica = self._open(DamageError(record.cause))
                 return True
         repair = self._repair
-        is_repaired = repair is not None and repair.step(replica.connected_peers, now_s)
+        if isinstance(repair, EntryRepairer):
+            is_repaired = repair.step(replica.connected_peers, self._other_voters, now_s)
+        else:
+            is_repaired = repair is not None and repair.step(replica.connected_peers, now_s)
         if isinstance(repair, StateResync) and (is_repaired or repair.has_failed):
             self._resync_attempts, self._next_resync_s = self._resync_attempts + 1, now_s + RESYNC_BACKOFF_S
         if is_repaired and isinstance(repair, StateResync) and repair.missing_entries:
@@ -435,6 +480,7 @@ class Lifecycle:
 
     def _finish_repair(self, record: DamageRecord) -> None:
         """Restart as a healthy replica, and verify the whole log, since there may be more damage."""
+        self._known.on_repaired(record, self._monotonic())
         self._remove_record()
         self._open_and_verify()
         if not self._was_lost:  # a lost replica counts as repaired only when a leader has readmitted it
@@ -484,8 +530,9 @@ class Lifecycle:
         self._next_resync_s = -inf
 
     def report_damage(self, error: DamageError | BadChecksumError) -> None:
-        """Report damage that was found between ticks. The next tick handles it."""
-        self._pending_error = error
+        """Report damage that was found between ticks. The next tick handles it, unless it is known and harmless."""
+        if str(error) != self._known.tolerance.state_cause or self.store is None or self.store.is_stopped:
+            self._pending_error = error
 
     # --- between ticks ------------------------------------------------------------------------------------------------
 

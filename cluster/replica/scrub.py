@@ -51,6 +51,9 @@ reported.
 DIGESTS_KEPT = 8
 """Number of undisputed markers, and of disputed ones, whose digests are kept. Replicas may be this many spans apart."""
 
+_UNREADABLE = SpanDigest((0, 0), b"", b"", 0, 0)
+"""The result of a read that met the damage which every replica has. The pass ends there."""
+
 _MARKER = struct.Struct("<BQ")
 _log = structlog.get_logger()
 
@@ -76,6 +79,12 @@ class ScrubCounters:
     ended_ms: int = 0
     damages: int = 0
     repairs: int = 0
+    clean_passes: int = 0
+    """The passes that did not end early at `known_state_cause`."""
+    damaged_messages: int = 0
+    known_finding: str | None = None
+    known_state_cause: str = ""
+    """A finding that the scrub does not report. `cluster.replica.known_damage` sets this field and the two above."""
 
     def report(self, disagreement: str | None, damaged_nodes: dict[str, str]) -> ScrubReport:
         """Return the counters for the report to gateways."""
@@ -88,6 +97,8 @@ class ScrubCounters:
             self.repairs,
             disagreement,
             damaged_nodes,
+            self.damaged_messages,
+            self.known_finding,
         )
 
 
@@ -155,6 +166,8 @@ class Scrub:
         self._log_check: BackgroundRead | None = None
         self._log_check_ms = -1
         self._log_checked_ms = -1
+        self._known_damage_ms = -1
+        """The last pass that met the known damage."""
         self._votes: dict[int, _Votes] = {}
         self._awaited_index = 0
         self._is_requested = False
@@ -210,21 +223,33 @@ class Scrub:
         if self._log_check is None:
             self._log_check, self._log_check_ms = self._store.start_check(self._pace), -1
 
+    def _result(self, read: BackgroundRead | None) -> SpanDigest | None:
+        """Return the result of a finished read, which is `_UNREADABLE` for the known damage. Raises `DamageError`."""
+        try:
+            return read.result if read is not None and read.ready else None
+        except DamageError as error:
+            if str(error) != self.counters.known_state_cause:
+                raise
+        self._known_damage_ms = -1 if self._marker is None else self._marker.pass_ms
+        return _UNREADABLE
+
     def _poll_digest(self, now_s: float) -> None:
-        if self._digesting is None or not self._digesting.ready:
+        if (digested := self._result(self._digesting)) is None:
             return
-        digested, self._digesting = self._digesting.result, None
+        self._digesting = None
         index, pass_ms = self._digested_marker
         self.counters.bytes += digested.bytes
         if index == self._marker_index:
             self._digested = digested
+        if digested is _UNREADABLE:
+            return
         self._vote(index, pass_ms, self._name, digested.digest, now_s)
         for node in self._connected() if index in self._votes else ():  # otherwise the marker is too old to compare
             self._send_digest(node, index)
 
     def _poll_log_check(self) -> None:
-        if self._log_check is not None and self._log_check.ready:
-            self.counters.bytes += self._log_check.result.bytes
+        if (checked := self._result(self._log_check)) is not None:
+            self.counters.bytes += checked.bytes
             self._log_check, self._log_checked_ms = None, self._log_check_ms
         if (
             self._log_check is None
@@ -242,6 +267,7 @@ class Scrub:
         if self.counters.began_ms != marker.pass_ms:
             self.counters.began_ms, self.counters.ended_ms = marker.pass_ms, now_ms
             self.counters.passes += 1
+            self.counters.clean_passes += self._known_damage_ms != marker.pass_ms
             _log.info("scrub finished", took_ms=now_ms - marker.pass_ms)
             # This pass has rechecked the spans that the previous one left undecided.
             self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= marker.pass_ms}

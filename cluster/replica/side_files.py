@@ -31,6 +31,11 @@ class DamageRecord(msgspec.Struct, frozen=True):
     source: str = ""
     """The only replica whose snapshot may replace this state, if the operator has named one."""
 
+    @property
+    def is_state_damage(self) -> bool:
+        """Whether a check of the state has failed, as opposed to damaged entries and diverged states."""
+        return not (self.entries or self.is_diverged)
+
 
 def read_damage_record(directory: Path) -> DamageRecord | None:
     """Read the damage record in `directory`. Return None if the store is not known to be damaged."""

@@ -144,6 +144,15 @@ class EntryRepair(Protocol):
         Returns None if they are missing or damaged here too; the store remains usable.
         """
 
+    def read_damaged_copy(self, damaged: DamagedEntry) -> Patch | None:
+        """Return the unverified bytes, possibly none, of an entry for which `read_patch` has failed.
+
+        Returns None if all that this replica still needs of the entry is intact.
+        """
+
+    def salvaged_patch(self, damaged: DamagedEntry, copies: list[Patch]) -> Patch | None:
+        """Combine the damaged copies of all replicas (`storage.database.salvage`), or return None if that is unsafe."""
+
     def apply_patches(self, patches: list[Patch]) -> list[int]:
         """Repair entries durably, and return the indexes of those now intact.
 

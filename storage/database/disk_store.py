@@ -53,6 +53,7 @@ from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, DiskLog
+from trimaran.storage.log.tolerance import Tolerance
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
@@ -141,6 +142,7 @@ class DiskStore:
             self._log = DiskLog(Folder(self._directory / STORE / LOG), checkpoint, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
+            self.salvage = self._repair.salvage
             self.damage = self._check_log()
             """Damage to needed entries that was found at startup. The store can still be repaired and can serve
             patches.
@@ -162,6 +164,19 @@ class DiskStore:
         except DamageError as error:
             return error
         return None
+
+    def tolerate(self, tolerance: Tolerance) -> None:
+        """Pass over the findings that `tolerance` dismisses, starting with `damage`. Raises `DamageError`."""
+        self._log.tolerance, tolerance.open_finding = tolerance, ""
+        tolerance.are_messages_intact = lambda index: not self.salvage.damaged_messages(index)
+        entries = self.damage.entries if self.damage is not None else ()
+        if entries and max(entries) <= self.checkpoint_index and all(map(tolerance.dismisses, entries)):
+            tolerance.open_finding, self.damage = str(self.damage), None
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether an error has stopped the store, so that it must be reopened."""
+        return self._failure is not None
 
     def _stopped_error(self) -> StorageFailure:
         return StorageFailure(f"the store has stopped: {self._failure}")
@@ -250,8 +265,9 @@ class DiskStore:
         """Like `read`, but slower: verify the bytes against the log's checksums, and return None if they are
         damaged.
         """
+        is_salvaged = index in self._log.tolerance.salvaged_entries
         with suppress(DamageError):
-            return self._log.checked(index, [(offset, size)])[0][1]
+            return self._log.checked(index, [(offset, size)], is_tolerant=is_salvaged)[0][1]
         return None
 
     @_fail_stop
@@ -432,6 +448,11 @@ class DiskStore:
         """Bytes that compaction has written since the store was opened."""
         return self._space.housekeeping.compacted_bytes
 
+    @property
+    def compaction_failure(self) -> str:
+        """The reason why a file cannot be compacted, or an empty string."""
+        return self._space.housekeeping.failure
+
     @_fail_stop
     def available_bytes(self) -> int:
         """Estimate how many more bytes fit (`DiskSpace.available_bytes`)."""
@@ -491,6 +512,21 @@ class DiskStore:
     def read_patch(self, hole: DamagedEntry) -> Patch | None:
         """Read and verify the bytes that repair an entry. Returns None if they are missing or damaged here too."""
         return self._repair.read_patch(hole)
+
+    @_fail_stop
+    def read_damaged_copy(self, hole: DamagedEntry) -> Patch | None:
+        """Return the unverified bytes of an entry for which `read_patch` has failed, if it is damaged here too."""
+        return self._repair.read_damaged_copy(hole)
+
+    @_fail_stop
+    def salvaged_patch(self, hole: DamagedEntry, copies: list[Patch]) -> Patch | None:
+        """Combine the damaged copies of all replicas. Returns None if the entry must not be salvaged now."""
+        return self._repair.salvaged_patch(hole, copies)
+
+    @_fail_stop
+    def is_salvageable_alone(self, damage: DamageError) -> bool:
+        """Whether `damage` is confined to entries that a replica without peers may salvage."""
+        return bool(damage.entries) and all(map(self._repair.is_salvageable_alone, damage.entries))
 
     @_fail_stop
     def apply_patches(self, patches: list[Patch]) -> list[int]:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import LmdbState
+from trimaran.storage.database.salvage import Salvage
 from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.log.format import (
     IndexRange,
@@ -35,6 +36,7 @@ class LogEntryRepair:
         """`write_checkpoint` immediately writes a checkpoint, which records where the contiguous log starts."""
         self._log, self._state, self._checkpoint = log, state, write_checkpoint
         self._live = CheckpointLiveRanges(state.tables)
+        self.salvage = Salvage(log, self._live)
 
     # --- at startup ---------------------------------------------------------------------------------------------------
 
@@ -95,6 +97,40 @@ class LogEntryRepair:
                     pad_empty_fragments(self._log.checked(damaged_entry.entry, damaged_entry.ranges)),
                 )
         return None
+
+    def read_damaged_copy(self, damaged_entry: DamagedEntry) -> Patch | None:
+        """Return the unverified bytes, possibly none, of an entry for which `read_patch` has failed.
+
+        Returns None if all that this replica still needs of the entry is intact: the requester is merely behind.
+        """
+        index = damaged_entry.entry
+        own = self.damaged_entry(index)
+        if index <= self._state.checkpoint.index and (not own.ranges or self.read_patch(own) is not None):
+            return None
+        is_present = self._fingerprint(index) == damaged_entry.fingerprint
+        fragments = self.salvage.read_unverified(damaged_entry) if is_present else []
+        return Patch(index, damaged_entry.fingerprint, fragments)
+
+    def is_salvageable_alone(self, index: int) -> bool:
+        """Whether an entry is applied and can be read, so that a replica without peers may salvage it.
+
+        A missing file or a failed read is left to the operator, because the only copy may come back.
+        """
+        if index > self._state.checkpoint.index:
+            return False
+        entry = self.damaged_entry(index)
+        return not entry.ranges or (
+            self._is_present(index) and len(self.salvage.read_unverified(entry)) == len(entry.ranges)
+        )
+
+    def salvaged_patch(self, damaged_entry: DamagedEntry, copies: list[Patch]) -> Patch | None:
+        """Combine the damaged copies of all replicas. Returns None if the entry must not be salvaged now."""
+        index = damaged_entry.entry
+        if index > self._state.checkpoint.index or damaged_entry != self.damaged_entry(index):
+            return None
+        if len(copies) == 1 and not self.is_salvageable_alone(index):
+            return None
+        return self.salvage.combine(damaged_entry, copies)
 
     def apply_patches(self, patches: list[Patch]) -> list[int]:
         """Repair entries durably, and return the indexes of those now intact."""

@@ -68,6 +68,11 @@ class CheckpointLiveRanges:
                 ]
             yield from found
 
+    def chunks(self, index: int) -> list[records.Chunk]:
+        """Return the chunks that have bodies in the entry at `index`."""
+        with self._tables.env.begin(buffers=True) as txn:
+            return [self._chunk(txn, *chunk) for chunk in self._entries(txn, index, index + 1)[0].get(index, ())]
+
     def _entries(self, txn: Transaction, first: int, end: int) -> tuple[dict[int, list[tuple[int, int]]], int]:
         """Return the next batch of live entries with their chunks, and the index at which to continue."""
         found: dict[int, list[tuple[int, int]]] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from trimaran.storage.base.background import BackgroundTask, Pace, Pause, in_steps
 from trimaran.storage.base.digests import Span, SpanDigest, digest_span
@@ -43,11 +44,11 @@ def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[b
 
 
 def start_check(log: DiskLog, live: CheckpointLiveRanges, pace: Pace) -> BackgroundTask[SpanDigest]:
-    """Start verifying the log's files on disk. Damage to dead entries is ignored."""
+    """Start verifying the log's files on disk. Damage to dead entries is ignored, as are tolerated findings."""
     files, end = log.files, log.written_index + 1  # the newest file keeps growing during the scrub
 
     def work(pause: Pause) -> SpanDigest:
-        step, cause, damaged = in_steps(pause), "", list[int]()
+        step, cause, dismissed, damaged = in_steps(pause), "", "", list[int]()
         for file in files:
             found: Iterable[int]
             try:
@@ -57,16 +58,32 @@ def start_check(log: DiskLog, live: CheckpointLiveRanges, pace: Pace) -> Backgro
             for index in found:
                 is_needed = index < end and (index >= log.first_index or live.first(index) == index)
                 if is_needed and log.is_read_from(file, index):
-                    cause = cause or read_error or f"log entry {index} does not match its checksum"
-                    damaged.append(index)
+                    finding = read_error or f"log entry {index} does not match its checksum"
+                    if log.tolerance.dismisses(index):
+                        dismissed = dismissed or finding
+                    else:
+                        cause = cause or finding
+                        damaged.append(index)
                 step(0)
             if len(damaged) >= DAMAGED_MAX:
                 break
         if damaged:
             raise DamageError(cause, damaged)
+        log.tolerance.scrub_finding = dismissed
+        log.tolerance.passed_checks += 1
+        _repeat_tolerated_read(log, live)
         return SpanDigest((0, 0), b"", b"", len(files), sum(file.size for file in files))
 
     return BackgroundTask("store-read", work, pace)
+
+
+def _repeat_tolerated_read(log: DiskLog, live: CheckpointLiveRanges) -> None:
+    """Forget the finding that a read has dismissed, unless the same read makes it again."""
+    if (finding := log.tolerance.read_finding) is not None:
+        with suppress(DamageError):
+            for index, ranges in live.ranges(min(finding.entries), max(finding.entries) + 1):
+                log.checked(index, ranges)
+            log.tolerance.read_finding = None
 
 
 def _needed(log: DiskLog, live: CheckpointLiveRanges, file: LogFile, end: int) -> Iterator[int]:

@@ -16,6 +16,7 @@ from trimaran.storage.log.file_index import FileIndex, LogFile
 from trimaran.storage.log.format import Fingerprint, Fragment, pad_empty_fragments
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.segment import LogSegment
+from trimaran.storage.log.tolerance import Tolerance
 
 FILES_MAX = 64
 """Maximum number of files read for one batch. If they are mostly dead, the batch may be small."""
@@ -39,10 +40,12 @@ class BodyExport:
     It is constructed in a tick, and `read` runs in a background thread.
     """
 
-    def __init__(self, file_index: FileIndex, live: LiveRanges, first_index: int, after: int, size: int) -> None:
+    def __init__(
+        self, file_index: FileIndex, live: LiveRanges, first_index: int, after: int, size: int, tolerance: Tolerance
+    ) -> None:
         """`first_index` is the oldest entry that may still be replicated."""
         self._file_index, self._live, self._first_index = file_index, live, first_index
-        self._after, self._size = after, size
+        self._after, self._size, self._tolerance = after, size, tolerance
         self._spans: list[tuple[int, int, LogFile]] = []
         self._last = max(after, live.index)
         for first, end, file in file_index.spans(after + 1):
@@ -80,7 +83,7 @@ class BodyExport:
     def _needed(self, first: int, end: int, file: LogFile) -> Iterator[PartialEntry]:
         recent = min(max(first, self._first_index), end) if isinstance(file, LogSegment) else end
         for index, ranges in self._live.ranges(first, recent):
-            fingerprint, fragments = file.checked(index, ranges)
+            fingerprint, fragments = self._tolerance.read(file, index, ranges)
             yield PartialEntry(index, fingerprint, pad_empty_fragments(fragments))
         for index in range(recent, end):
             assert isinstance(file, LogSegment)

@@ -27,6 +27,7 @@ from trimaran.storage.log.file_index import LogFile
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import COMPACTED_ROW_BYTES, PAGE_BYTES, RANGE_BYTES, IndexRange
 from trimaran.storage.log.live_ranges import LiveRanges
+from trimaran.storage.log.tolerance import Tolerance
 
 LIVE_SHARE_MAX = 0.5, 0.8
 """Largest live fraction at which a file is compacted: normally, and when space is low."""
@@ -48,6 +49,14 @@ Sources = dict[LogFile, list[IndexRange]]
 """Candidate files, each with the index ranges that it is responsible for."""
 
 
+class CompactionError(Exception):
+    """A compaction cannot process `files`, and no repair would change that. Its output is discarded."""
+
+    def __init__(self, cause: str, files: Set[LogFile]) -> None:
+        super().__init__(cause)
+        self.files = files
+
+
 class Compaction:
     """One compaction run."""
 
@@ -61,6 +70,7 @@ class Compaction:
         number: int,
         *,
         is_low_on_space: bool,
+        tolerance: Tolerance,
     ) -> None:
         """The output is written to the preallocated file `spare`, of `size` bytes, and becomes compacted file
         `number`.
@@ -70,21 +80,32 @@ class Compaction:
         self._sources = sources
         self._live = live
         self._number = number
+        self._tolerance = tolerance
         self.spare = spare
         self.size = size
         self.pinned: Set[LogFile] = sources.keys()
         """Files that must not be released: all candidates, until the inputs have been chosen."""
         self.runs_per_sweep = -(-len(sources) // FILES_MEASURED_MAX)
         """Number of runs needed to measure every file once."""
+        self._current: LogFile | None = None
+        """The file that is being measured or copied."""
         self.compacted: CompactedFile | None = None
         """The new file, once it is complete. None if there was nothing to reclaim."""
 
     def run(self, pause: Pause) -> None:
         """Choose the input files and copy their live bytes.
 
-        Raises `DamageError` if an input is damaged; it must be repaired before its file can be released. An `OSError`
-        for a full disk ends only this compaction, and any other ends the process.
+        Raises `DamageError` if an input is damaged; it must be repaired before its file can be released. A
+        `CompactionError`, or an `OSError` for a full disk, ends only this compaction. Any other ends the process.
         """
+        try:
+            self._run(pause)
+        except DamageError as error:
+            if str(error) == self._tolerance.state_cause:
+                raise CompactionError(str(error), {self._current} if self._current else self.pinned) from error
+            raise
+
+    def _run(self, pause: Pause) -> None:
         step = in_steps(pause)
         chosen = self._choose(step)
         self.pinned = frozenset(chosen)
@@ -93,14 +114,25 @@ class Compaction:
         coverage = sorted(((span, file) for file in chosen for span in self._sources[file]), key=itemgetter(0))
         writer = CompactedFileWriter(self._files.open(self.spare), self._number)
         for span, file in coverage:
+            self._current = file
             for index, ranges in self._live.ranges(*span):
-                step(writer.add(index, *file.checked(index, ranges)))
+                step(writer.add(index, *self._tolerance.read(file, index, ranges)))
         self.size = writer.finish([span for span, _ in coverage])
-        if check_compacted(self._files.read_disk(self.spare), self._number, pause):
-            raise DamageError("a newly compacted file fails verification")
+        self._verify(coverage, pause)
         self._files.rename(self.spare, compacted_name(self._number))
         self._files.sync_names()
         self.compacted = open_compacted(self._files, self._number, self.size)
+
+    def _verify(self, coverage: list[tuple[IndexRange, LogFile]], pause: Pause) -> None:
+        """Read the output back. The inputs were verified, so a failure is no reason to repair the store."""
+        try:
+            damaged = check_compacted(self._files.read_disk(self.spare), self._number, pause)
+        except DamageError as error:
+            raise CompactionError(f"a newly compacted file fails verification: {error}", self.pinned) from error
+        if damaged:
+            files = {file for (first, end), file in coverage if any(first <= index < end for index in damaged)}
+            cause = f"log entry {min(damaged)} fails verification in a newly compacted file"
+            raise CompactionError(cause, files or self.pinned)
 
     def _choose(self, step: Pause) -> list[LogFile]:
         """Choose small files and the sparsest files, as many as fit in the output. Fully dead files need no
@@ -112,7 +144,7 @@ class Compaction:
         if len(small) < MERGE_FACTOR:
             small.clear()
         for file in sorted(self._sources, key=lambda file: (file not in small, file.measured_by))[:FILES_MEASURED_MAX]:
-            live_bytes = 0
+            live_bytes, self._current = 0, file
             for span in self._sources[file]:
                 for _, ranges in self._live.ranges(*span):
                     live_bytes += COMPACTED_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)

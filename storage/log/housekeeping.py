@@ -10,7 +10,8 @@ from math import inf
 from time import monotonic
 
 from trimaran.storage.base.background import BackgroundTask, Pace
-from trimaran.storage.log.compaction import Compaction
+from trimaran.storage.log.compaction import Compaction, CompactionError
+from trimaran.storage.log.file_index import LogFile
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.preallocation import is_disk_full
@@ -44,6 +45,19 @@ THOROUGH_S = 1800.0
 """How long `compact_thoroughly` lasts. Timers delete millions of messages in that time, and 100 GB can be compacted."""
 
 
+RETRY_S, RETRY_MAX_S = 60.0, 3600.0
+"""How long a file is skipped after its compaction has failed. The time doubles with each failure, up to the maximum."""
+
+
+@dataclass(slots=True)
+class _Failure:
+    """The last failed compaction of a file."""
+
+    cause: str
+    at_s: float
+    backoff_s: float
+
+
 @dataclass(slots=True)
 class _Sweep:
     """Consecutive compaction runs that reclaimed nothing. `index` is the checkpoint index when the first started."""
@@ -67,6 +81,7 @@ class Housekeeping:
         self._has_reclaimed = False
         """Whether compaction has reclaimed space since the last backoff."""
         self._thorough_until_s = -inf
+        self._failures: dict[LogFile, _Failure] = {}
         self.compacted_bytes = 0
         """Total size of the files that compaction has written."""
 
@@ -77,7 +92,27 @@ class Housekeeping:
         """
         self._log.drop(self._live)
         self._refill_spares()
+        self._forget_failures()
         self._run_compaction(available_bytes)
+
+    @property
+    def failure(self) -> str:
+        """The reason why a file cannot be compacted, or an empty string."""
+        return next((failure.cause for failure in self._failures.values()), "")
+
+    def _forget_failures(self) -> None:
+        """Forget the failures of files that are gone, or that compaction has not chosen again for a long time."""
+        if self._failures:
+            files, since_s = set(self._log.files), monotonic() - 2 * RETRY_MAX_S
+            self._failures = {
+                file: failure for file, failure in self._failures.items() if file in files and failure.at_s > since_s
+            }
+
+    def _record_failure(self, error: CompactionError) -> None:
+        for file in error.files:
+            last = self._failures.get(file)
+            backoff_s = RETRY_S if last is None else min(2 * last.backoff_s, RETRY_MAX_S)
+            self._failures[file] = _Failure(str(error), monotonic(), backoff_s)
 
     def compact_thoroughly(self) -> None:
         """For a while, compact the same files as when space is low, but at the usual pace."""
@@ -92,15 +127,21 @@ class Housekeeping:
     def _run_compaction(self, available_bytes: int) -> None:
         if self._compacting is not None:
             task, compaction = self._compacting
-            if _has_finished(task):
-                self._finish(compaction)
+            try:
+                if _has_finished(task):
+                    self._finish(compaction)
+            except CompactionError as error:  # the sweep goes on with the other files
+                self._compacting = None
+                self._log.finish_compaction(compaction)
+                self._record_failure(error)
             return
         used_bytes = self._log.used_bytes
         is_low_on_space = available_bytes < max(used_bytes // LOW_SPACE_DIVISOR, 2 * self._reserve_bytes)
         is_thorough = is_low_on_space or monotonic() < self._thorough_until_s
         is_due = is_thorough or used_bytes > COMPACTION_BYTES_MIN
         if is_due and not self._is_backing_off(is_low_on_space=is_low_on_space):
-            found = self._log.start_compaction(self._live, is_low_on_space=is_thorough)
+            skipped = {file for file, each in self._failures.items() if monotonic() < each.at_s + each.backoff_s}
+            found = self._log.start_compaction(self._live, is_low_on_space=is_thorough, skipped=skipped)
             if found is not None:
                 if self._sweep is None or self._sweep.ended_s is not None:
                     self._sweep = _Sweep(self._live.index, monotonic())

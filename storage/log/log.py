@@ -20,7 +20,7 @@ Acknowledgements depend on synced data always being recovered. That holds becaus
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import wraps
 from itertools import pairwise
 from typing import Concatenate, ParamSpec, TypeVar
@@ -49,6 +49,7 @@ from trimaran.storage.log.preallocation import SparePool, is_disk_full
 from trimaran.storage.log.reclaim import Reclaimer
 from trimaran.storage.log.recovery import NO_CHECKPOINT, Checkpoint, InstalledSnapshot, recover_log
 from trimaran.storage.log.segment import LogSegment, segment_name
+from trimaran.storage.log.tolerance import Tolerance
 
 SEGMENT_BYTES = 32 << 20
 """Size of a segment, which is the unit in which space is released. A larger entry gets a larger segment."""
@@ -103,6 +104,7 @@ class DiskLog:
             self.spares.recycle(found.unused)
         except OSError as error:
             raise StorageFailure(f"the log cannot be opened: {error}") from error
+        self.tolerance = Tolerance()
         self._numbers = found.numbers
         self._file_index = found.file_index
         self._reclaimer = Reclaimer(found.file_index)
@@ -223,14 +225,17 @@ class DiskLog:
 
     # --- repair -------------------------------------------------------------------------------------------------------
 
-    def checked(self, index: int, ranges: list[ByteRange]) -> list[Fragment]:
-        """Read ranges of an entry, verifying checksums unless it is still buffered. Raises `DamageError`."""
+    def checked(self, index: int, ranges: list[ByteRange], *, is_tolerant: bool = False) -> list[Fragment]:
+        """Read ranges of an entry, verifying checksums unless it is still buffered. Raises `DamageError`.
+
+        With `is_tolerant`, the findings that `tolerance` dismisses are not raised.
+        """
         if self._next_index <= index <= self.last_index:
             return [(offset, self.read(index, offset, size)) for offset, size in ranges]
         file = self._file_index.find(index)
         if file is None:
             raise DamageError(f"log entry {index} is missing", [index])
-        return file.checked(index, ranges)[1]
+        return (self.tolerance.read(file, index, ranges) if is_tolerant else file.checked(index, ranges))[1]
 
     def rewrite(self, payloads: dict[int, bytes]) -> None:
         """Rewrite the log from the lowest index in `payloads` to the end, replacing those entries' damaged bytes.
@@ -360,7 +365,7 @@ class DiskLog:
 
     def start_export(self, live: LiveRanges, after: int, size: int) -> BodyExport:
         """Prepare a background read of the bodies after entry `after`, for another replica."""
-        return BodyExport(self._file_index, live, self.first_index, after, size)
+        return BodyExport(self._file_index, live, self.first_index, after, size, self.tolerance)
 
     def contains_entry(self, index: int, term: int) -> bool:
         """Whether the contiguous log contains exactly this entry, or starts immediately after it."""
@@ -391,11 +396,13 @@ class DiskLog:
                 self.spares.recycle((file.name, file.size) for file in dropped)
 
     @_fail_stop
-    def start_compaction(self, live: LiveRanges, *, is_low_on_space: bool = False) -> Compaction | None:
+    def start_compaction(
+        self, live: LiveRanges, *, is_low_on_space: bool = False, skipped: Container[LogFile] = ()
+    ) -> Compaction | None:
         """Prepare to compact mostly dead files. Returns None if there are no candidates, or no space at all.
 
-        `is_low_on_space` makes more files eligible. Call the result's `run` in the background, then
-        `finish_compaction`, whether or not it succeeded.
+        `is_low_on_space` makes more files eligible, and those in `skipped` never are. Call the result's `run` in the
+        background, then `finish_compaction`, whether or not it succeeded.
         """
         limit = min(live.index + 1, self.first_index)
         # After compaction a source segment becomes a spare, but a compacted file is too small for that. Its blocks are
@@ -403,7 +410,7 @@ class DiskLog:
         has_spare_to_lose = self.spares.available != 1
         sources: dict[LogFile, list[IndexRange]] = {}
         for first, end, file in self._file_index.spans():
-            if end <= limit and (has_spare_to_lose or isinstance(file, LogSegment)):
+            if end <= limit and file not in skipped and (has_spare_to_lose or isinstance(file, LogSegment)):
                 sources.setdefault(file, []).append((first, end))
         if not sources:
             return None
@@ -415,7 +422,13 @@ class DiskLog:
                 return None
             raise
         self._compaction = Compaction(
-            self._files, sources, live, *spare, next(self._numbers), is_low_on_space=is_low_on_space
+            self._files,
+            sources,
+            live,
+            *spare,
+            next(self._numbers),
+            is_low_on_space=is_low_on_space,
+            tolerance=self.tolerance,
         )
         return self._compaction
 

@@ -17,7 +17,7 @@ from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.work.deliveries import delivery
 
-GARBLED = "it was damaged before it was stored"
+GARBLED = "it is damaged on every replica"
 """The dead-letter reason for a garbled message."""
 
 _FIRST = attrgetter("first")

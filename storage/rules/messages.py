@@ -138,8 +138,11 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
 def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:
     """Read the body size of a single-message chunk from the log."""
     (block,) = chunk.blocks
-    row = work.state.read(chunk.index, block.offset + ROW_BYTES * block.first, ROW_BYTES)
+    offset = block.offset + ROW_BYTES * block.first
+    row = work.state.read(chunk.index, offset, ROW_BYTES)
     body_bytes, properties_bytes, _ = table(row, 1)
-    if body_bytes + properties_bytes != block.size:  # continuing would make this replica diverge from the others
+    if body_bytes + properties_bytes == block.size:
+        return body_bytes
+    if work.state.read_checked(chunk.index, offset, ROW_BYTES) != row:  # continuing would make this replica diverge
         raise DamageError(f"the size of a message in log entry {chunk.index} is damaged", [chunk.index])
-    return body_bytes
+    return block.size  # the message was salvaged, and has this row on every replica

@@ -79,6 +79,8 @@ def _problems(shard: int, replica: dict[str, Any]) -> Iterator[str]:
     scrub = replica["scrub"] or {}
     for name, cause in scrub.get("ailing", {}).items():
         yield f"{node_of(name)} is damaged: {cause}"
+    if scrub.get("damaged_messages") or scrub.get("known_finding"):
+        yield "there is damage that no repair removes. For the details: trimaran doctor"
     if scrub.get("disagreement") is not None:
         yield f"{scrub['disagreement']}. To resolve it: trimaran cluster resync" + (
             f" --shard {shard}" if shard else ""

@@ -186,6 +186,16 @@ def scrub_metrics(replica: ReplicaScrape) -> Iterator[Metric]:
     )
     yield gauge("trimaran_scrub_ailing_nodes", "Nodes known to be damaged.", value=len(own.ailing))
     yield gauge(
+        "trimaran_scrub_damaged_messages",
+        "Stored messages that are damaged on every replica. They are dead-lettered instead of delivered.",
+        value=own.damaged_messages,
+    )
+    yield gauge(
+        "trimaran_scrub_known_finding",
+        "1 if a storage check keeps failing, and the replica serves because no repair helps.",
+        value=own.known_finding is not None,
+    )
+    yield gauge(
         "trimaran_scrub_disagreement",
         "1 if the replicas' states differ and no majority agrees.",
         value=own.disagreement is not None,

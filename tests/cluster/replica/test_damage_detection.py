@@ -32,7 +32,7 @@ from trimaran.cluster.replica.scrub import ScrubSettings
 from trimaran.cluster.replica.side_files import read_damage_record
 from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.block import BadChecksumError, encode_block, messages_in
+from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.keys import ACCESS, SHARD_KEY
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -145,15 +145,11 @@ def test_damaged_single_replica_reports_it_and_keeps_serving(tmp_path: Path) -> 
     flip(cluster.path("a"))
     cluster.scrub_now()
     cluster.run(5.0)
-    assert damages(cluster) == {"a": (1, 0)}
-    assert "is damaged" in str(cluster.replicas["a"].report().trouble)
-    assert isinstance(cluster.do(GetQueue("q")), QueueInfo)
-    cluster.ask(Receive("q", 100, 1000, 77))
-    cluster.run(2.0)
-    assert isinstance(cluster.do(GetQueue("q")), QueueInfo), "the store was read anew: the read alone might have failed"
-    cluster.ask(Receive("q", 100, 60_000, 78))
-    with pytest.raises(BadChecksumError):
-        cluster.run(1.0)
+    report = cluster.replicas["a"].report()
+    assert (report.trouble, report.scrub.damages, report.scrub.damaged_messages) == (None, 1, 1)
+    received = cluster.do(Receive("q", 100, 60_000, 77))
+    assert isinstance(received, Received)
+    assert sum(delivery.count for delivery in received.deliveries) == 8
     cluster.close()
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -166,10 +165,9 @@ def test_entry_damaged_on_every_replica_causes_no_reset(cluster: DiskCluster, mo
     flip(cluster.path("a"), MARKS[1])  # this one can be repaired
     cluster.scrub_now()
     cluster.run(4.0)
-    assert [lifecycle.damaged_entries for lifecycle in cluster.lifecycles.values()] == [1, 1, 1]
-    assert set(damages(cluster).values()) == {(1, 0)}
+    assert set(damages(cluster).values()) == {(1, 1)}
     assert not is_aside(cluster)
-    assert all(re.search(r"log entry \d+", str(replica.report().trouble)) for replica in cluster.replicas.values())
+    assert [replica.report().scrub.damaged_messages for replica in cluster.replicas.values()] == [1, 1, 1]
 
 
 def test_single_replica_is_healthy_again_once_the_damaged_message_is_deleted(tmp_path: Path) -> None:
@@ -180,11 +178,11 @@ def test_single_replica_is_healthy_again_once_the_damaged_message_is_deleted(tmp
     cluster.do(Send("q", 1), encode_block([(BODIES[0], b"")]))
     flip(cluster.path("a"), MARKS[0])
     cluster.scrub_now()
-    assert damages(cluster) == {"a": (1, 0)}
-    cluster.do(DeleteQueue("q"))
-    cluster.run(0.5)
-    cluster.digests()
     wait_for_repairs(cluster, "a")
+    assert cluster.lifecycles["a"].counters.damaged_messages == 1
+    cluster.do(DeleteQueue("q"))
+    cluster.digests()
+    cluster.run_until(lambda: not cluster.lifecycles["a"].counters.damaged_messages)
     cluster.close()
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.harness import add_chunk, body, remove_chunk, tick
-from trimaran.storage.base.background import UNTHROTTLED
+from tests.storage.harness import add_chunk, body, live_bodies, remove_chunk, tick
+from trimaran.storage.base.background import UNTHROTTLED, Pause
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.log import compaction, housekeeping
 
@@ -106,6 +106,34 @@ def test_requested_compaction_shrinks_mostly_live_files_for_a_while(
     backlog.consume(ENTRIES[::3])
     backlog.settle(waited_s)
     assert (backlog.store.file_bytes["log"] < 0.85 * before) == is_compacted
+
+
+def test_compaction_skips_a_file_whose_copy_fails_verification_and_reclaims_the_others(
+    backlog: Backlog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, failing, failures = backlog.store, 2 * ENTRIES_IN_A_FILE, list[int]()
+
+    def check(data: memoryview, number: int, pause: Pause) -> dict[int, object]:
+        if store.fingerprint(failing) not in bytes(data):
+            return {}
+        failures.append(number)
+        return {failing: None}
+
+    before = store.file_bytes["log"]
+    with monkeypatch.context() as patch:
+        patch.setattr(compaction, "check_compacted", check)
+        backlog.consume(ENTRIES)
+        backlog.settle(3600)
+        assert store.file_bytes["log"] < 0.5 * before
+        assert f"log entry {failing} " in store.compaction_failure
+        for waited_s, expected in ((59, 1), (2, 1), (31, 2), (119, 2), (31, 3)):  # a sweep backs off for 30 s too
+            backlog.consume([])
+            backlog.settle(waited_s)
+            assert len(failures) == expected
+    backlog.consume([])
+    backlog.settle(3600)
+    assert store.compaction_failure == ""
+    assert sorted(live_bodies(store)) == [*ENTRIES[ENTRIES_IN_A_FILE - 1 :: ENTRIES_IN_A_FILE]]
 
 
 def test_compaction_backs_off_after_a_fruitless_sweep(backlog: Backlog) -> None:

@@ -1,0 +1,37 @@
+"""Derives one problem from the damage in spite of which replicas serve (`cluster.replica.known_damage`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.client.status import Status
+
+MESSAGES_REMEDY = (
+    "A damaged message is never delivered: it is dead-lettered when it is next received. Send it again from its source "
+    "or from a backup, and delete the dead letter."
+)
+CHECK_REMEDY = (
+    "If all replicas of a shard report the check, it is a bug and not a bad disk: keep the data, take a backup, report "
+    "the bug, and upgrade when it is fixed. If only one does, replace that node's disk."
+)
+
+
+def find_known_damage(status: Status) -> Iterator[Finding]:
+    """Yield one finding for the whole cluster, however many shards and replicas are affected."""
+    messages, checks = 0, list[str]()
+    for shard in status.shards:
+        reports = {each.name: each.scrub for each in status.replicas_of(shard.shard) if each.scrub is not None}
+        messages += max((report.damaged_messages for report in reports.values()), default=0)
+        if failing := {name: report.known_finding for name, report in reports.items() if report.known_finding}:
+            place = ", ".join(failing) + (f" in shard {shard.shard}" if shard.shard else "")
+            checks.append(f"on {place} ({next(iter(failing.values()))})")
+    parts = []
+    if messages:
+        subject = "1 message is" if messages == 1 else f"{messages} messages are"
+        parts.append((f"{subject} damaged on every replica", MESSAGES_REMEDY))
+    if checks:
+        parts.append((f"A storage check keeps failing {' and '.join(checks)}, and no repair helps", CHECK_REMEDY))
+    if parts:
+        remedy = " ".join(["The cluster serves all other messages.", *(remedy for _, remedy in parts)])
+        yield Finding("known-damage", "warning", ". ".join(what for what, _ in parts), remedy)

@@ -1,0 +1,1 @@
+"""Damage that every replica has, which no repair can remove."""
