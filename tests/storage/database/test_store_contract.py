@@ -26,6 +26,7 @@ from tests.storage.harness import (
     transfer_bodies,
     transfer_snapshot,
 )
+from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, LogEntry, StorageFailure, Store
 
 
@@ -561,3 +562,21 @@ def test_full_store_is_emptied_and_filled_again(kind: str) -> None:
                 store.request_checkpoint()
     small.close()
     directory.cleanup()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_empty_body_far_from_its_row_survives_a_snapshot(kind: str, tmp_path: Path) -> None:
+    source, target = Place(kind, tmp_path / "source"), Place(kind, tmp_path / "target")
+    payload = body(bytes(10_000))
+    with tick(source.store) as store:
+        store.append(1, 1, payload)
+        add_chunk(store, 1, 0, len(payload))
+        store.set_applied(1, 1)
+        store.request_checkpoint()
+    with tick(source.store) as store:
+        store.keep_from(2)
+    transfer_snapshot(target.store, source.store)
+    assert live_bodies(target.reopen()) == {1: b""}
+    finished(target.store.start_check(UNTHROTTLED))
+    source.close()
+    target.close()
