@@ -206,7 +206,7 @@ class Gateways:
             case MemberChangeRequest():
                 if request.verb == "add" and self._add_member_error is not None:
                     send_change(gateway, MemberChangeResponse(request.number, "no_raft_port", self._add_member_error))
-                elif not self._lifecycle.replica.change_members(gateway, request):
+                elif not self._lifecycle.replica.change_members(gateway, request, self._is_vacated(request)):
                     self._send_report(gateway)
             case MetricsRequest():
                 self._metrics[gateway] = (request.name, request.own)
@@ -238,6 +238,15 @@ class Gateways:
                     _respond(gateway, refusal_of(self._node, request))
                 else:
                     replica.backups.on_request(gateway, request, partial(_respond, gateway))
+
+    def _is_vacated(self, request: MemberChangeRequest) -> bool:
+        """Whether the connections show that no other member is at the requested address, as after a swap."""
+        reached = {name: self._peers.address(name) for name in self._peers.reached()}
+        members = self._lifecycle.replica.engine.membership.members
+        holders = [name for name, address in members.items() if address == request.address]
+        has_arrived = reached.get(request.name) == request.address
+        have_left = all(reached.get(name, request.address) != request.address for name in holders)
+        return has_arrived or (request.name == self._node and bool(holders) and have_left)
 
     def _resources(self, number: int) -> ResourcesResponse:
         shard = self._measure()

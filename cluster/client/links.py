@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, SILENCE_S
@@ -63,6 +64,8 @@ class Link:
     def __init__(self) -> None:
         self.connection: Connection | None = None
         self.report: Report | None = None
+        self.address = ""
+        """The address of the latest connection."""
         self.heard_s = 0.0
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
@@ -183,8 +186,12 @@ class Links:
         report = next((report for report in reports if report is not None and report.members), None)
         if report is None:
             return
-        self.members = [member for member in report.members if not shard_of(member.name)]
-        addresses = {member.name: member.address for member in report.members}
+        members = report.members
+        if report.node != self._node and (link := self._links.get(report.node)) is not None:
+            # A replica reports where it has reached the others, but for itself an address that it may have left.
+            members = [replace(each, address=link.address) if each.name == report.node else each for each in members]
+        self.members = [member for member in members if not shard_of(member.name)]
+        addresses = {member.name: member.address for member in members}
         self._connect_to(addresses | {self._node: self._addresses[self._node]})
 
     def _on_report(self, name: str, report: Report) -> None:
@@ -232,7 +239,7 @@ class Links:
                 refused = bytes(payload).decode(errors="replace")
             elif kind == HELLO:
                 connection.introduce(hello_decoder.decode(payload))
-                link.connection = connection
+                link.connection, link.address = connection, address
             elif kind == OUTCOMES:
                 self._on_outcomes(payload, connection)
             elif kind == CONTROL_RESPONSE:

@@ -19,6 +19,7 @@ from trimaran.cluster.raft.membership import ChangeRefusedError, Membership
 class _QueuedChange:
     gateway: object
     request: MemberChangeRequest
+    is_vacated: bool = False
     index: int = 0
     has_started_handover: bool = False
 
@@ -31,9 +32,9 @@ class MemberChanges:
         self._engine, self._is_new = engine, is_new
         self._queue: deque[_QueuedChange] = deque()
 
-    def add(self, gateway: object, request: MemberChangeRequest) -> None:
-        """Queue a gateway's request."""
-        self._queue.append(_QueuedChange(gateway, request))
+    def add(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> None:
+        """Queue a gateway's request. For `is_vacated`, see `Membership.moved`."""
+        self._queue.append(_QueuedChange(gateway, request, is_vacated))
 
     def forget_gateway(self, gateway: object) -> None:
         """Drop the requests of a gateway that has disconnected. Changes that are already in the log stay there."""
@@ -54,7 +55,7 @@ class MemberChanges:
         if change.index:
             return MemberChangeResponse(number) if engine.applied_index >= change.index else None
         try:
-            wanted = _wanted(engine.membership, change.request)
+            wanted = _wanted(engine.membership, change.request, change.is_vacated)
             if wanted == engine.membership:
                 return None if engine.memberships.pending_index else MemberChangeResponse(number)
             if engine.name not in wanted.voters:
@@ -79,11 +80,11 @@ class MemberChanges:
             )
 
 
-def _wanted(membership: Membership, request: MemberChangeRequest) -> Membership:
+def _wanted(membership: Membership, request: MemberChangeRequest, is_vacated: bool) -> Membership:
     match request.verb:
         case "add":
             return membership.with_learner(request.name, request.address)
         case "remove":
             return membership.without(request.name)
         case "move":
-            return membership.moved(request.name, request.address)
+            return membership.moved(request.name, request.address, is_vacated)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -48,15 +48,18 @@ class Peers:
         connected: Callable[[Hello], None],
         disconnected: Callable[[str], None],
         tls: Tls | None = None,
+        locate: Callable[[str, Sequence[str]], Sequence[str]] = lambda name, known: known,
     ) -> None:
         """Start without any connections.
 
         `hello()` returns this replica's hello. `welcome(hello)` returns the reason to refuse a dialled replica, or "".
         `removed(reason)` is called when a member reports that this replica was removed. `connected(hello)` and
         `disconnected(name)` are called when sending to a replica becomes possible and impossible.
+        `locate(name, known)` is called before each attempt to connect, and may add to a replica's known addresses.
         """
         self._hello, self._welcome, self._removed = hello, welcome, removed
         self._connected, self._disconnected, self._tls = connected, disconnected, tls
+        self._locate = locate
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._unknown_members: set[str] = set()
         self._dialled: dict[str, Connection] = {}
@@ -204,7 +207,10 @@ class Peers:
         def failed(address: str, cause: str) -> None:
             _log.warning("cannot reach replica", peer=name, address=address, cause=cause)
 
-        await keep_dialling(lambda: self._addresses[name], partial(self._dial, name), failed, self._redial[name])
+        def places() -> Sequence[str]:
+            return self._locate(name, self._addresses[name])
+
+        await keep_dialling(places, partial(self._dial, name), failed, self._redial[name])
 
     async def _dial(self, name: str, address: str) -> str:
         """Connect, and wait until the connection is lost. Return the reason if connecting failed, otherwise ""."""

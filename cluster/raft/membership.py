@@ -81,7 +81,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
             raise ChangeRefusedError(
                 "name_removed", f"{name} was removed from this cluster, and its name cannot be reused: choose another"
             )
-        self._check_address(address)
+        self._check_address(name, address)
         if len(members) >= MEMBERS_MAX and not shard_of(name):
             raise ChangeRefusedError(
                 "too_many_members", f"a cluster has at most {MEMBERS_MAX} members, and this one has {len(members)}"
@@ -105,12 +105,16 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
         learners = {other: address for other, address in self.learners.items() if other != name}
         return self._with(voters=voters, learners=learners, removed=tuple(sorted({*self.removed, name})))
 
-    def moved(self, name: str, address: str) -> Membership:
-        """Return the membership with a member's address changed. Idempotent. Raises `ChangeRefusedError`."""
+    def moved(self, name: str, address: str, is_vacated: bool = False) -> Membership:
+        """Return the membership with a member's address changed. Idempotent. Raises `ChangeRefusedError`.
+
+        `is_vacated`: another member that is still recorded at this address is known to have left it.
+        """
         self._check_member(name)
         if self.members[name] == address:
             return self
-        self._check_address(address)
+        if not is_vacated:
+            self._check_address(name, address)
         if name in self.voters:
             return self._with(voters=self.voters | {name: address})
         return self._with(learners=self.learners | {name: address})
@@ -124,10 +128,12 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
                 "not_a_member", f"{name} is not a member: the members are {', '.join(self.members)}"
             )
 
-    def _check_address(self, address: str) -> None:
-        for name, taken in self.members.items():
+    def _check_address(self, name: str, address: str) -> None:
+        if shard_of(name):  # the shard map keeps these apart, and the addresses that are recorded here may be outdated
+            return
+        for other, taken in self.members.items():
             if taken == address:
-                raise ChangeRefusedError("address_in_use", f"{address} is the address of {name}")
+                raise ChangeRefusedError("address_in_use", f"{address} is the address of {other}")
 
 
 def check_majority_left(current: Membership, proposed: Membership, healthy: Set[str]) -> None:

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from math import inf
 from pathlib import Path
 
 import structlog
 
-from trimaran.cluster.raft.names import change_of, shard_of
+from trimaran.cluster.raft.names import change_of, node_of, shard_of
 from trimaran.cluster.replica.founding import is_copy, is_fence_of, prepare_store
-from trimaran.cluster.replica.layout import FILE, Layout, read_layout, write_layout
+from trimaran.cluster.replica.layout import FILE, Layout, read_layout, with_port, write_layout
 from trimaran.cluster.replica.outdated_layout import predates_founding
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.side_files import read_members, remove_side_files
@@ -37,6 +37,7 @@ class Assignment:
         self._data = self._directory.parent
         self._layout = read_layout(self._data)
         self.shard, self.cluster, self.peers, self.listen = 0, config.cluster, config.peers, config.listen
+        self._configured_nodes = config.peers
         self._recorded: tuple[Replica, int, int] | None = None
         self._due_s = -inf
         if config.replica:
@@ -45,7 +46,7 @@ class Assignment:
                 raise UnusableError(f"{self._data / FILE} does not list the replica {self.name}")
             if predates_founding(self._layout, self.name, read_members(self._directory)):
                 raise self._outdated_layout_error()
-            self.listen = f"{config.listen.rpartition(':')[0]}:{port}"
+            self.listen = with_port(config.listen, port)
             self._adopt(self._layout)
 
     def _outdated_layout_error(self) -> UnusableError:
@@ -76,6 +77,20 @@ class Assignment:
     def is_peer(self, name: str) -> bool:
         """Whether a member that the log names belongs to this shard or copies it, and not to a shard it came from."""
         return shard_of(name) >= self.shard
+
+    def locate(self, name: str, known: Sequence[str]) -> Sequence[str]:
+        """Return the addresses to try for a peer whose addresses in the log are `known`, the most likely first.
+
+        A data shard can record a new address only while it has a leader, so it cannot rely on its log when most of its
+        nodes have moved. A data replica keeps its port, and is looked for wherever its node is.
+        """
+        if not (shard_of(name) or shard_of(self.name)):
+            return known
+        sources = read_layout(self._data).nodes, self._configured_nodes
+        found = [nodes[node_of(name)] for nodes in sources if node_of(name) in nodes]
+        if shard_of(name):
+            found = [with_port(address, known[0].rpartition(":")[2]) for address in found]
+        return list(dict.fromkeys([*found, *known]))
 
     def gateways(self) -> Collection[str] | None:
         """Return the nodes whose gateways may connect, or None if those are this shard's own members."""

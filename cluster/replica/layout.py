@@ -29,7 +29,7 @@ class Layout(msgspec.Struct, frozen=True):
 
     def address(self, replica: str, port: int) -> str:
         """Return the address of a replica: the host of its node, with its own port."""
-        return f"{self.nodes[node_of(replica)].rpartition(':')[0]}:{port}"
+        return with_port(self.nodes[node_of(replica)], port)
 
     def group(self, shard: int) -> dict[str, str]:
         """Return the addresses of a shard's replicas, and of the new replicas that are copying it."""
@@ -53,6 +53,11 @@ class Layout(msgspec.Struct, frozen=True):
         map of another history can, so ask `outdated_layout.reason_to_keep` before deleting the replica.
         """
         return change_of(replica) <= self.shard_map.changes and replica not in self.shard_map.replicas
+
+
+def with_port(address: str, port: int | str) -> str:
+    """Return "HOST:PORT" with the host of `address`."""
+    return f"{address.rpartition(':')[0]}:{port}"
 
 
 def directory_of(data: Path, replica: str) -> Path:

@@ -266,11 +266,11 @@ class Replica:
         if self._leadership is not None:
             self._leadership.cancel(session, seq)
 
-    def change_members(self, gateway: object, request: MemberChangeRequest) -> bool:
+    def change_members(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> bool:
         """Accept a membership change. Return False and drop it if this replica is not the leader."""
         if self._leadership is None:
             return False
-        self._leadership.changes.add(gateway, request)
+        self._leadership.changes.add(gateway, request, is_vacated)
         return True
 
     def forget_gateway(self, gateway: object) -> None:

@@ -112,7 +112,7 @@ class RepairStub:
         """Reject operations."""
         return False
 
-    def change_members(self, gateway: object, request: MemberChangeRequest) -> bool:
+    def change_members(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> bool:
         """Reject membership changes."""
         return False
 

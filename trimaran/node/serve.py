@@ -14,8 +14,9 @@ import structlog
 from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
-from trimaran.cluster.network.sockets import listening_hosts
+from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
 from trimaran.cluster.replica.layout import read_layout
 from trimaran.cluster.runtime.process import configure_logging, worker
@@ -31,6 +32,7 @@ STOP_MARGIN_S = 2.0
 """Time that a process may take to stop in addition to the request timeout, for shutdown work."""
 TLS_FOLDER = "tls"
 """Holds the certificates that a node derives from its seal key."""
+_WILDCARDS = frozenset((ALL_INTERFACES, "0.0.0.0", "::"))
 
 _log = structlog.get_logger()
 
@@ -104,6 +106,7 @@ def serve(config: Config) -> int:
         _check_ports(config)
         if not config.raft and read_layout(config.data).shard_map.shards:
             raise IdentityError(f"{config.data} has data shards, which need a Raft address: add --raft HOST:PORT")
+        check_replica_ports(config)
         ensure_private_folder(config.data / "shard-0")
         (config.data / "shard-0").chmod(0o700)  # access to its socket gives full control
         if not config.peers and config.seal_key is None:
@@ -157,6 +160,20 @@ def _check_ports(config: Config) -> None:
     for flag, address in (("--http", config.http), ("--raft", config.raft)):
         if address:
             _check_free(flag, Address.parse(address))
+
+
+def check_replica_ports(config: Config) -> None:
+    """Raise `OSError` if the node would take the port of one of its data replicas, which could then never start."""
+    layout = read_layout(config.data)
+    owners = {layout.shard_map.replicas[name]: name for name in layout.replicas_on(config.node)}
+    if not (owners and config.raft):
+        return
+    raft = Address.parse(config.raft)
+    for flag, address in (("--raft", raft), ("--http", Address.parse(config.http))):
+        is_same_host = address.host == raft.host or not _WILDCARDS.isdisjoint((address.host, raft.host))
+        if is_same_host and address.port in owners:
+            shard = shard_of(owners[address.port])
+            raise OSError(f"{flag} {address}: this node's replica of shard {shard} has that port: choose another")
 
 
 def _check_free(flag: str, address: Address) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,8 @@ from trimaran.cluster.runtime.supervisor import Child
 from trimaran.cluster.shards import tasks
 from trimaran.node.config import ConfigError, load, shard_ports
 from trimaran.node.replicas import DataReplicas
-from trimaran.node.serve import _shard_config
-from trimaran.storage.records.shards import ShardMap, Task
+from trimaran.node.serve import _shard_config, check_replica_ports
+from trimaran.storage.records.shards import DataShard, ShardMap, Task
 
 
 def ports(text: str, raft: str = "127.0.0.1:7800") -> list[int]:
@@ -99,6 +100,25 @@ async def test_cancelled_copy_is_deleted_once_its_process_has_stopped(replicas: 
     place(tmp_path, tasks.finished(tasks.cancelled(SPLITTING, "why")))
     assert await poll(replicas, tmp_path, *BOTH) == (BOTH[:1], BOTH)
     assert await poll(replicas, tmp_path, BOTH[0]) == (BOTH[:1], BOTH[:1])
+
+
+@pytest.mark.parametrize(
+    ("raft", "http", "flag"),
+    [
+        ("127.0.0.1:7801", "127.0.0.1:7700", "--raft"),
+        ("127.0.0.1:7800", "127.0.0.1:7801", "--http"),
+        ("0.0.0.0:7800", "127.0.0.1:7801", "--http"),
+        ("127.0.0.1:7800", "127.0.0.2:7801", None),
+        ("127.0.0.1:7802", "127.0.0.1:7700", None),
+    ],
+)
+def test_node_does_not_take_the_port_of_its_data_replica(
+    tmp_path: Path, raft: str, http: str, flag: str | None
+) -> None:
+    place(tmp_path, ShardMap(shards={1: DataShard({"n1.1.1": 7801, "n2.1.1": 7802})}))
+    refused = pytest.raises(OSError, match=f"{flag} .*replica of shard 1 has that port") if flag else nullcontext()
+    with refused:
+        check_replica_ports(load({"node": "n1", "data": str(tmp_path), "raft": raft, "http": http}))
 
 
 # --- optional children ------------------------------------------------------------------------------------------------

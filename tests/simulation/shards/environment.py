@@ -27,10 +27,11 @@ from trimaran.cluster import metrics, shard
 from trimaran.cluster.client import client
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network import sockets as network_sockets
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
-from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import assignment, founding, lifecycle, replica
@@ -116,10 +117,17 @@ def _files(world: World) -> Patches:
 
 
 def _runtime(world: World) -> Patches:
-    serials = itertools.count()
+    serials, connect = itertools.count(), network_sockets._connect
 
     def fail(event: str, error: BaseException, **_: Any) -> NoReturn:
         raise Failed(event, error)
+
+    async def connect_to_node(connection: Connection, host: str, port: int, name: str, tls: None) -> None:
+        """Stand in for TLS, which rejects another node that has taken over the address."""
+        listener = world.network.listeners.get((host, port))
+        if listener is not None and listener.process.machine.name != node_of(name):
+            raise OSError(f"the certificate is not valid for {node_of(name)}")
+        await connect(connection, host, port, name, tls)
 
     def serial_of(connection: Connection) -> int:
         """Hash a connection without its address, so that sets of them have the same order in every run."""
@@ -131,6 +139,7 @@ def _runtime(world: World) -> Patches:
             "Tuning": partial(Tuning, log_retention_s=world.plan.log_retention_s, snapshot_chunk_bytes=4096),
         },
         process: {"fail": fail},
+        network_sockets: {"_connect": connect_to_node},
         client: {"time_slice": TimeSlice()},
         garbage_collection: {"unfreeze": lambda: None},
         metrics: {"LAG_PROBE_S": 3600.0},

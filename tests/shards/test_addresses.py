@@ -1,0 +1,45 @@
+"""Real nodes with data shards move to other addresses."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.processes.nodes import eventually
+from tests.shards.cluster import ShardedCluster
+
+pytestmark = [pytest.mark.processes, pytest.mark.extended]
+
+
+def set_addresses(cluster: ShardedCluster, addresses: dict[str, str]) -> None:
+    peers = ",".join(f"{name}={address}" for name, address in addresses.items())
+    for name, node in cluster.nodes.items():
+        node.raft = node.argv[node.argv.index("--raft") + 1] = addresses[name]
+        node.argv[node.argv.index("--peers") + 1] = peers
+
+
+async def test_data_shard_serves_after_two_nodes_swap_addresses_and_one_changes_its_host(tmp_path: Path) -> None:
+    async with ShardedCluster(tmp_path, extra=("--store-bytes-max", str(256 * 2**20))) as cluster:
+        await cluster.change("enable")
+        await cluster.ok("n1", "PUT", "/v1/queues/orders", {})
+        await cluster.ok("n1", "POST", "/v1/queues/orders/messages", {"body": "before"})
+        for node in cluster.nodes.values():
+            node.kill()
+        one, two, three = (node.raft for node in cluster.nodes.values())
+        addresses = {"n1": two, "n2": one, "n3": three.replace("127.0.0.1", "127.0.0.2")}
+        set_addresses(cluster, addresses)
+        for node in cluster.nodes.values():
+            node.start()
+        await cluster.healthy()
+
+        for name, address in addresses.items():
+
+            async def is_recorded(name: str = name, address: str = address) -> bool:
+                status, _ = await cluster.call("n1", "PATCH", f"/v1/cluster/members/{name}", {"address": address})
+                return status == 200
+
+            await eventually(is_recorded, f"the address of {name} is recorded")
+        await cluster.healthy()
+        for name in cluster.nodes:
+            assert (await cluster.ok(name, "GET", "/v1/queues/orders"))["ready"] == 1
