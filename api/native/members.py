@@ -23,13 +23,13 @@ from trimaran.api.openapi.route import Route
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
-from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.cluster.shards.removal import shards_to_drain
 
 MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)
     "name_in_use": (409, "The name is in use", "Choose another name. To change an address, use PATCH."),
     "name_removed": (409, "The name was used before", "Choose a name that this cluster has never had."),
-    "address_in_use": (409, "The address is in use", "Give each node its own address."),
+    "address_in_use": (409, "The address is in use", "Choose another, or first move or remove the node that has it."),
     "too_many_members": (409, "There are too many members", "Remove one first."),
     "not_a_member": (404, "There is no such member", "GET /v1/cluster shows the members."),
     "last_voter": (409, "The last voter cannot be removed", "Add another node first."),
@@ -103,8 +103,7 @@ async def remove_member(request: web.Request) -> web.Response:
     name, client = _name(request), request.config_dict[CLIENT]
     if isinstance(client, ShardRouter) and client.shard_map.version:
         shard_map = await client.read_map(timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
-        shards = sorted({shard_of(each) for each in shard_map.replicas if node_of(each) == name})
-        if shards:
+        if shards := shards_to_drain(shard_map, client.status(), name):
             status, title, remedy = MEMBERSHIP_REFUSALS["node_has_replicas"]
             detail = f"{name} has replicas of these shards: {', '.join(map(str, shards))}."
             raise Problem(status, "node-has-replicas", title, detail, remedy=remedy)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.sockets import REDIAL_S
 from trimaran.cluster.network.wire import ResourcesResponse
+from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.balance import REPLICAS, Planner
 from trimaran.cluster.shards.errors import ChangeError
@@ -98,7 +99,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
             tasks.check_task(shard_map, task, members)
             planner.add(task)
         case "drain":
-            if goal.leaving not in members:
+            if goal.leaving not in (*members, *map(node_of, shard_map.replicas)):  # a removed node may have replicas
                 raise ChangeError(
                     "invalid", f"{goal.leaving} is not a member", "See the members with: trimaran cluster."
                 )

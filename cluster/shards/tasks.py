@@ -136,14 +136,17 @@ def _no_port(node: str) -> ChangeError:
 def choose_ports(layout: Layout, task: Task, resources: Mapping[str, ResourcesResponse]) -> dict[str, int]:
     """Return the name and port of each replica that a task adds. Raises `ChangeError`.
 
-    Nodes on one host may have overlapping port ranges, so addresses are compared across all nodes.
+    Nodes on one host may have overlapping port ranges, so addresses are compared across all nodes. A removed node's
+    replicas are still members of their shards, and the new node may have its host, so their ports are the last choice.
     """
     shard_map, added = layout.shard_map, dict[str, int]()
     replicas = [(name, port) for name, port in shard_map.replicas.items() if node_of(name) in layout.nodes]
     taken = {*layout.nodes.values(), *(layout.address(name, port) for name, port in replicas)}
+    orphaned = {port for name, port in shard_map.replicas.items() if node_of(name) not in layout.nodes}
     for node in task.nodes:
         name = replica_name(node, task.target if task.kind == "split" else task.shard, shard_map.changes + 1)
-        port = next((port for port in resources[node].shard_ports if layout.address(name, port) not in taken), None)
+        free = (port for port in resources[node].shard_ports if layout.address(name, port) not in taken)
+        port = min(free, key=orphaned.__contains__, default=None)
         if port is None:
             raise _no_port(node)
         added[name] = port

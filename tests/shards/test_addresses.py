@@ -43,3 +43,31 @@ async def test_data_shard_serves_after_two_nodes_swap_addresses_and_one_changes_
         await cluster.healthy()
         for name in cluster.nodes:
             assert (await cluster.ok(name, "GET", "/v1/queues/orders"))["ready"] == 1
+
+
+async def test_dead_node_of_three_is_removed_and_rebuilt_at_its_address(tmp_path: Path) -> None:
+    async with ShardedCluster(tmp_path, extra=("--store-bytes-max", str(256 * 2**20))) as cluster:
+        await cluster.change("enable")
+        await cluster.ok("n1", "PUT", "/v1/queues/orders", {})
+        await cluster.ok("n1", "POST", "/v1/queues/orders/messages", {"body": "before"})
+        dead = cluster.nodes.pop("n3")
+        dead.kill()
+
+        async def responds(method: str, name: str, document: object = None) -> bool:
+            return (await cluster.call("n1", method, f"/v1/cluster/members/{name}", document))[0] == 200
+
+        await eventually(lambda: responds("DELETE", "n3"), "n3 is removed")
+        node = cluster.new_node("n5")
+        node.environment = dead.environment
+        set_addresses(cluster, {name: each.raft for name, each in cluster.nodes.items()} | {"n5": dead.raft})
+        node.start()
+        await eventually(lambda: responds("PUT", "n5", {"address": dead.raft}), "n5 is added")
+        await cluster.ready()
+
+        async def are_reachable() -> bool:
+            return all(each["reachable"] for each in (await cluster.ok("n1", "GET", "/v1/cluster"))["nodes"])
+
+        await eventually(are_reachable, "the gateway of n1 has connected to n5")
+        await cluster.change("balance")
+        assert await cluster.placement() == {1: ["n1", "n2", "n5"]}
+        assert (await cluster.ok("n5", "GET", "/v1/queues/orders"))["ready"] == 1
