@@ -18,7 +18,8 @@ from msgspec.structs import replace
 
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, SILENCE_S
-from trimaran.cluster.network.sockets import dial, keep_dialling
+from trimaran.cluster.network.redial import keep_dialling
+from trimaran.cluster.network.sockets import dial
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
     CONTROL_RESPONSE,
@@ -226,7 +227,12 @@ class Links:
         def failed(address: str, cause: str) -> None:
             _log.warning("cannot reach shard", peer=name, cause=cause)
 
-        await keep_dialling(lambda: (self._addresses[name],), dial_once, failed)
+        await keep_dialling(name, self._hello, lambda: (self._addresses[name],), dial_once, failed)
+
+    def _hello(self) -> Hello:
+        return Hello(
+            VERSION, self.cluster, self.shard, "gateway", self._node, level_max=LEVEL_MAX, is_backup=self.is_backup
+        )
 
     async def _dial(self, name: str, address: str) -> str:
         """Open one connection and serve it until it is lost. Return the reason for the failure or loss, if known."""
@@ -257,10 +263,7 @@ class Links:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
             return str(error)
-        hello = Hello(
-            VERSION, self.cluster, self.shard, "gateway", self._node, level_max=LEVEL_MAX, is_backup=self.is_backup
-        )
-        connection.send(HELLO, msgspec.json.encode(hello))
+        connection.send(HELLO, msgspec.json.encode(self._hello()))
         try:
             await self._wait_until_lost(name, connection, lost)
         finally:

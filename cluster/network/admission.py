@@ -67,7 +67,7 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
     if hello.role not in ("replica", "gateway"):
         return Refusal(f"the role {hello.role!r} is unknown")
     if hello.shard != local.shard:
-        return Refusal(f"this is shard {local.shard}, not {hello.shard}")
+        return Refusal(wrong_shard(local.shard, hello.shard))
     if hello.role == "replica" and hello.name == local.node:
         return Refusal(f"{hello.name} is this node's own name: give each node a unique name")
     is_same = hello.cluster == local.membership.cluster
@@ -88,6 +88,11 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
     if local.has_leader and hello.name not in known:
         return Refusal(f"{hello.name} is not a member of this cluster")
     return None
+
+
+def wrong_shard(actual: int, expected: int) -> str:
+    """Return the reason to refuse a peer that expects another shard. Peers of all releases compare this text."""
+    return f"this is shard {actual}, not {expected}"
 
 
 def _too_old(name: str, level_max: int, level: int) -> Refusal:

@@ -17,7 +17,8 @@ import msgspec
 import structlog
 
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.sockets import dial, keep_dialling
+from trimaran.cluster.network.redial import keep_dialling
+from trimaran.cluster.network.sockets import dial
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, RAFT, REFUSED, REMOVED, Hello, hello_decoder
 from trimaran.cluster.raft.messages import Message, encode_message
@@ -210,7 +211,7 @@ class Peers:
         def places() -> Sequence[str]:
             return self._locate(name, self._addresses[name])
 
-        await keep_dialling(places, partial(self._dial, name), failed, self._redial[name])
+        await keep_dialling(name, self._hello, places, partial(self._dial, name), failed, self._redial[name])
 
     async def _dial(self, name: str, address: str) -> str:
         """Connect, and wait until the connection is lost. Return the reason if connecting failed, otherwise ""."""

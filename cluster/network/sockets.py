@@ -14,7 +14,7 @@ import os
 import socket
 import ssl
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -109,34 +109,6 @@ async def _connect(connection: Connection, host: str, port: int, name: str, tls:
         options["ssl_shutdown_timeout"] = TLS_SHUTDOWN_TIMEOUT_S
     async with asyncio.timeout(HELLO_TIMEOUT_S):
         await asyncio.get_running_loop().create_connection(lambda: connection, host, port, **options)
-
-
-async def keep_dialling(
-    places: Callable[[], Sequence[str]],
-    dial: Callable[[str], Awaitable[str]],
-    failed: Callable[[str, str], None],
-    sooner: asyncio.Event | None = None,
-) -> None:
-    """Maintain a connection to a node at one of the addresses from `places()`, redialling with backoff.
-
-    `dial(address)` returns "" when an established connection is lost. If it cannot connect, it returns the reason, and
-    the next address is tried. `failed(address, cause)` is called whenever an address fails for a new reason. Setting
-    `sooner` cuts the current delay short.
-    """
-    pause_s, last_causes, turn, sooner = REDIAL_S[0], dict[str, str](), 0, sooner or asyncio.Event()
-    while True:
-        addresses = places()
-        address = addresses[turn % len(addresses)]
-        cause = await dial(address)
-        if cause and cause != last_causes.get(address):
-            failed(address, cause)
-        last_causes[address] = cause
-        turn += bool(cause)
-        pause_s = min(2 * pause_s, REDIAL_S[1]) if cause else REDIAL_S[0]
-        sooner.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(pause_s):
-                await sooner.wait()
 
 
 class Listener(ABC):

@@ -30,7 +30,9 @@ def test_rebuilt_machine_gets_the_replica_of_the_removed_node(goal: Goal, ports:
         for lost in ("n3", "n4"):
             operator.stop(lost)
             del world.nodes[lost]
-            await operator.request(lambda router, lost=lost: router.change_members("remove", lost, timeout_ms=TIMEOUT_MS))
+            await operator.request(
+                lambda router, lost=lost: router.change_members("remove", lost, timeout_ms=TIMEOUT_MS)
+            )
         peers = {"n1": PEERS["n1"], "n2": PEERS["n2"], "n5": PEERS["n3"]}
         node = world.nodes["n5"] = Node("n5", world.network, world.rng, peers)
         node.shard_ports = ports
