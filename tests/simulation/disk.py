@@ -196,13 +196,16 @@ class Watch:
 class DiskStore(MemoryStore):
     """The store of a running process on a `Disk`. `digest` is equal for equal states."""
 
-    damage, is_stateless = None, False
+    damage, is_stateless, compaction_failure = None, False, ""
 
     def __init__(self, disk: Disk, process: Process, watch: Watch) -> None:
         self._disk, self._process, self._watch = disk, process, watch
         self.name: str = process.machine.name
         self.is_gone = self._has_appended = False
         super().__init__()
+
+    def tolerate(self, tolerance: object) -> None:
+        """Do nothing: only the checks of real log files have findings to tolerate."""
 
     def _load(self, contents: Any) -> None:
         super()._load(contents)
