@@ -13,6 +13,7 @@ from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair
 from trimaran.cluster.replica.known_damage.record import FILE
+from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
@@ -258,6 +259,25 @@ def test_wiped_replica_gets_its_snapshot_in_spite_of_a_message_damaged_on_all_ot
     cluster.replicas[cluster.leader].engine.transfer(wiped)
     cluster.run_until(lambda: is_healthy(cluster) and cluster.replicas[wiped].report().serving)
     assert receive(cluster) == WITHOUT_SECOND
+
+
+def test_replica_that_cannot_replay_an_entry_damaged_everywhere_gets_the_salvaged_state(
+    cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(entry_repair, "PASSES_MAX", 2)
+    behind = follower(cluster)
+    store = cluster.lifecycles[behind].store
+    monkeypatch.setattr(store, "_checkpoint", lambda: None)
+    cluster.do(Send("q", 1), encode_block([(b"not checkpointed", b"")]))
+    cluster.do(PutQueue("later", QueueSettings()))
+    cluster.run(0.2)
+    cluster.stop(*cluster.names)
+    for name in cluster.names:
+        flip(cluster.path(name), b"not checkpointed")
+    cluster.start()
+    assert isinstance(cluster.replicas[behind], RepairStub)
+    settle(cluster)
+    assert (max(damaged_messages(cluster)), receive(cluster)) == (1, BODIES)
 
 
 def test_file_missing_on_every_replica_costs_only_its_messages(cluster: DiskCluster) -> None:
