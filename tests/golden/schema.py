@@ -233,10 +233,12 @@ class Comparison:
 
 
 def _same_default(old: list[Any], new: list[Any]) -> bool:
-    """A default that is an array-like struct grows with that struct, which is compared by itself."""
+    """A default that is a struct grows with that struct, which is compared by itself."""
     before, after = old[FIELD_DEFAULT:], new[FIELD_DEFAULT:]
     if before and after and "struct" in old[FIELD_TYPE] and isinstance(after[0], list):
         after = [after[0][: len(before[0])]]
+    elif before and after and "struct" in old[FIELD_TYPE] and isinstance(after[0], dict):
+        after = [dict(list(after[0].items())[: len(before[0])])]
     return json.dumps(before) == json.dumps(after)
 
 
