@@ -154,7 +154,7 @@ AT_RAISE = (
 )
 """Faults that strike when the level is raised (`tests.simulation.upgrades`)."""
 UPGRADE_SHARE = 0.35
-"""The share of seeds that start on the oldest release and are upgraded."""
+"""The share of seeds that start on an earlier release and are upgraded."""
 DOWNTIME_SHARE = 0.2
 """The share of seeds in which the whole cluster is off for days."""
 
@@ -220,9 +220,10 @@ def add_downtime(plan: Plan) -> None:
 
 
 def add_upgrade(plan: Plan) -> None:
-    """Start a plan on the oldest release. Nodes change releases in both directions, and one episode upgrades all."""
+    """Start a plan on an earlier release. Nodes change releases in both directions, and one episode upgrades all."""
     rng = random.Random(f"upgrade {plan.seed}")
-    plan.level_max, plan.auto_finish = LEVEL_MIN, rng.random() < 0.3
+    plan.level_max = random.Random(f"first release {plan.seed}").randrange(LEVEL_MIN, LEVEL_MAX)
+    plan.auto_finish = rng.random() < 0.3
     plan.clients.append(Clients("early_adopter", len(plan.clients), 1.0))
     upgraded = rng.choice(plan.episodes)
 
@@ -236,7 +237,7 @@ def add_upgrade(plan: Plan) -> None:
         add(episode, 0.0, rng.choice(AT_RAISE), rng.uniform(0.0, 2.0), delay_s)
         mixed_s = episode.faults_s / 3 if episode is upgraded else episode.faults_s
         for _ in range(rng.randint(1, 5)):
-            level_max = rng.choice((rng.randint(LEVEL_MIN, LEVEL_MAX), LEVEL_MAX))
+            level_max = rng.choice((rng.randint(plan.level_max, LEVEL_MAX), LEVEL_MAX))
             add(episode, rng.uniform(0.0, mixed_s), "install", rng.choice((0.0, rng.uniform(0.0, 6.0))), level_max)
             add(episode, rng.uniform(0.0, mixed_s), "finish")
         if episode is upgraded:

@@ -13,7 +13,7 @@ from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 ALL = ["n1", "n2", "n3"]
 
 
-def upgrade(*events, auto_finish=False):
+def upgrade(*events, auto_finish=False, level=LEVEL_MIN):
     """The nodes are upgraded in turn. The operator tries to finish too early, with an old and with a new leader."""
     installs = [
         Event(at_s, "install", [name], value=LEVEL_MAX) for at_s, name in zip((1.0, 3.1, 5.5), ALL, strict=True)
@@ -21,7 +21,7 @@ def upgrade(*events, auto_finish=False):
     transfers = [Event(0.5, "transfer", ["n3"]), Event(5.0, "transfer", ["n1"])]
     attempts = [Event(at_s, "finish", ALL) for at_s in (3.0, 5.3, *(() if auto_finish else (8.0, 12.0)))]
     plan = quiet(*installs, *transfers, *attempts, *events, clients=2)
-    plan.level_max, plan.auto_finish, plan.episodes[0].faults_s = LEVEL_MIN, auto_finish, 13.0
+    plan.level_max, plan.auto_finish, plan.episodes[0].faults_s = level, auto_finish, 13.0
     plan.clients.append(Clients("early_adopter", 2, 0.3))
     return plan
 
@@ -37,8 +37,9 @@ def finished(plan):
 
 
 @pytest.mark.parametrize("auto_finish", [False, True])
-def test_upgrade_turns_on_a_new_feature_only_when_it_is_finished(auto_finish):
-    assert ("finish done" in finished(upgrade(auto_finish=auto_finish))) != auto_finish
+@pytest.mark.parametrize("level", range(LEVEL_MIN, LEVEL_MAX))
+def test_upgrade_turns_on_a_new_feature_only_when_it_is_finished(level, auto_finish):
+    assert ("finish done" in finished(upgrade(auto_finish=auto_finish, level=level))) != auto_finish
 
 
 @pytest.mark.parametrize(

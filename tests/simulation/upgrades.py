@@ -11,7 +11,7 @@ from tests.simulation.machines import BrokenError, Machine, World
 from tests.simulation.plan import Event
 from tests.simulation.scenarios import after
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.levels import RaiseLevel
 
 RESCUE_S = 3.0
@@ -108,12 +108,12 @@ def kill_all_at_raise(world: World, leader: Machine, others: list[Machine], even
 
 @at_raise
 def downgrade_leader_at_raise(world: World, leader: Machine, others: list[Machine], event: Event) -> None:
-    switch_release(world, leader, LEVEL_MIN, kill=True)
+    switch_release(world, leader, world.plan.level_max, kill=True)
 
 
 @at_raise
 def downgrade_follower_at_raise(world: World, leader: Machine, others: list[Machine], event: Event) -> None:
-    switch_release(world, others[0], LEVEL_MIN, kill=True)
+    switch_release(world, others[0], world.plan.level_max, kill=True)
 
 
 @at_raise
