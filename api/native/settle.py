@@ -24,11 +24,11 @@ from trimaran.api.native.receipts import (
     read_receipts,
     stale_pairs,
 )
-from trimaran.api.native.settle_retries import PieceSubmitter
 from trimaran.api.native.submit import CLIENT, Submit, submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.settle_retries import PieceSubmitter
 from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.checks import SPANS_MAX, spans_of
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
@@ -212,7 +212,7 @@ async def settle(
 
 
 def _pieces(whole: Ack | Nack | Extend, spans_max: int) -> list[Ack | Nack | Extend]:
-    """Split an operation. The gateways of all releases must agree on the result (`api.native.settle_retries`)."""
+    """Split an operation. The gateways of all releases must agree on the result (`cluster.client.settle_retries`)."""
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
         return [replace(whole, claims=claims) for claims in encode_list(whole.claims, NACKS_PER_OPERATION)]

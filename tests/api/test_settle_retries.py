@@ -14,8 +14,8 @@ from tests.api.validated_requests import ask
 from tests.aws.test_level_7 import UpgradingClient
 from trimaran.api.native.receipts import receipt
 from trimaran.api.native.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
-from trimaran.api.native.settle_retries import PieceSubmitter
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.settle_retries import PieceSubmitter
 from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import LEVEL_MAX

@@ -12,10 +12,9 @@ stores a marker before it uses the current one. Stored outcomes without a marker
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from trimaran.api.native.submit import Submit
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
@@ -26,6 +25,9 @@ MARKER = -1
 """The piece number under which the marker is stored."""
 LOCAL_READ_TIMEOUT_MS, READ_TIMEOUT_MS = 1000, 10_000
 
+Submit = Callable[..., Awaitable[Reply[Settled]]]
+"""`api.native.submit.Submit`, which adds the request's Idempotency-Key, and raises an error for a refusal."""
+
 
 class PieceSubmitter:
     """Submits the operations of one request. Only the first counts towards rate quotas."""
@@ -35,14 +37,14 @@ class PieceSubmitter:
         self._is_counted = False
 
     def submit(self, number: int, operation: SettleOperation) -> Awaitable[Reply[Settled]]:
-        """Submit an operation as the piece `number`. Raises `Problem` and `ClusterError`."""
+        """Submit an operation as the piece `number`. Raises the errors of `Submit`."""
         is_counted, self._is_counted = self._is_counted, True
         return self._submit(operation, piece=number, is_counted=is_counted)
 
     async def choose(self, current: list[SettleOperation], at_level_7: list[SettleOperation]) -> list[SettleOperation]:
         """Return `current`, or the earlier split that another attempt of this request has used or may use.
 
-        No message is settled yet. Raises `Problem` and `ClusterError`.
+        No message is settled yet. Raises the errors of `Submit`.
         """
         is_migrated = self._client.has_old_idempotency_keys
         earlier = [self._whole] if is_migrated else at_level_7
