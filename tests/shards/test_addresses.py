@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.backup.test_processes import config_of, trimaran
 from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
 
@@ -43,6 +44,10 @@ async def test_data_shard_serves_after_two_nodes_swap_addresses_and_one_changes_
         await cluster.healthy()
         for name in cluster.nodes:
             assert (await cluster.ok(name, "GET", "/v1/queues/orders"))["ready"] == 1
+
+        backups = tmp_path / "backups", "--plain"
+        await trimaran("backup", "run", *backups, "--config", config_of(cluster, cluster.nodes["n3"]))
+        assert "has the right digest" in await trimaran("backup", "verify", *backups, "--deep")
 
 
 async def test_dead_node_of_three_is_removed_and_rebuilt_at_its_address(tmp_path: Path) -> None:
