@@ -13,7 +13,7 @@ would cut short every retention, delay and lease that started meanwhile. So whil
 *waits*, and refuses the operations that depend on time (`cluster.leader.clock_wait`):
 
   * At startup it waits if the median is more than `LEAP_MS` after the last entry or more than `FAR_MS` before it, or if
-    one more clock could move the median by `FAR_MS`. It sends no timestamps meanwhile, so a new leader decides anew.
+    one more clock could move the median by `FAR_MS`. It sends no timestamps meanwhile, so a new leader also waits.
   * Later it waits while the median is more than `FAR_MS` ahead. A median that is as far behind needs no jump: once it
     is stable, cluster time runs at half speed until they meet.
   * The wait ends when the clocks are corrected, or when the median has been stable for `STABLE_S`. It ends at once if

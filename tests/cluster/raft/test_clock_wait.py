@@ -71,12 +71,12 @@ def mismatch(cluster: MemoryCluster) -> ClockMismatch | None:
     return cluster.replicas[cluster.leader].report().clock_mismatch
 
 
-def is_told_to_wait(outcome: Outcome | None) -> bool:
+def is_refused_for_clock(outcome: Outcome | None) -> bool:
     return isinstance(outcome, Refused) and is_clock_refusal(outcome)
 
 
 def is_waiting(cluster: MemoryCluster) -> bool:
-    return is_told_to_wait(cluster.do(Send("new", 1), BLOCK))
+    return is_refused_for_clock(cluster.do(Send("new", 1), BLOCK))
 
 
 def counts(cluster: MemoryCluster, queue: str) -> tuple[int, int]:
@@ -318,7 +318,7 @@ def test_clock_wait_refuses_every_promise_about_time_and_accepts_acks(name: str)
     cluster = with_old_message("a")
     cluster.do(Receive("old", 1, 1000, 1))
     shift(cluster, DAY_MS)
-    assert is_told_to_wait(cluster.do(PROMISES[name], BLOCK if name in ("keyed send", "transaction") else b""))
+    assert is_refused_for_clock(cluster.do(PROMISES[name], BLOCK if name in ("keyed send", "transaction") else b""))
     cluster.run(2.0)
     assert counts(cluster, "old") == (0, 1), "timers do not run: they would start retentions and fire schedules"
     assert cluster.do(Ack("old", [Claim(1, 1, 1)])) == Settled([])
@@ -334,7 +334,7 @@ def test_clock_wait_gives_no_lease_to_a_receive_that_was_already_waiting() -> No
     shift(cluster, DAY_MS)
     assert cluster.do(Ack("ordered", [Claim(1, 1, 1)])) == Settled([])
     cluster.run(0.2)
-    assert is_told_to_wait(cluster.answer(waiting))
+    assert is_refused_for_clock(cluster.answer(waiting))
     shift(cluster, -DAY_MS)
     received = cluster.do(Receive("ordered", 1, 60_000, 3))
     assert isinstance(received, Received)
