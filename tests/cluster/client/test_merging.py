@@ -432,7 +432,7 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
             return "cancelled"
         return "answered"
 
-    # Hide the objects of earlier tests. Scanning them blocks the event loop until the client takes the shard for dead.
+    # Hide the objects of earlier tests. Scanning them blocks the event loop for seconds on a busy machine.
     gc.freeze()
     gc.disable()
     try:
