@@ -136,7 +136,7 @@ def bodies(store: DiskStore | MemoryStore) -> list[list[bytes]]:
 def test_migration_rejects_unreleased_format_1_and_leaves_it_unchanged(tmp_path: Path) -> None:
     Format2Store(format_number=1).write(tmp_path)
     before = (tmp_path / "data.mdb").read_bytes()
-    with pytest.raises(OlderFormatError, match="format 1, which this release can neither open nor migrate: empty the"):
+    with pytest.raises(OlderFormatError, match="format 1, which this release can neither open nor migrate: run it"):
         opened(tmp_path)
     assert (tmp_path / "data.mdb").read_bytes() == before
     assert not (tmp_path / "store").exists()
