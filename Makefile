@@ -67,6 +67,13 @@ test-extended: $(VENV)/ready
 	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
 	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
 
+# A sample of `make simulate` and `make lifetime`. The lifetime run exits with 77 where it cannot run, and says why.
+test-seeds: $(VENV)/ready
+	$(BIN)/python -m tests.simulation --seeds 0..39
+	$(BIN)/python -m tests.simulation.shards --seeds 0..19
+	@$(BIN)/python -m tests.chaos --install
+	$(BIN)/python -m tests.lifetime --seeds 1..3 || [ $$? = 77 ]
+
 # Builds the manual in site/. A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
 .PHONY: docs
 docs: $(VENV)/ready
@@ -121,6 +128,11 @@ chaos: $(VENV)/ready
 	$(BIN)/python -m tests.chaos $(CHAOS)
 	$(BIN)/python -m tests.chaos --grow $(GROW)
 	$(BIN)/python -m tests.chaos --grow --runs 1 --faults ''
+
+LIFETIME ?= --seeds 1..20 --jobs 2
+lifetime: $(VENV)/ready
+	$(BIN)/python -m tests.chaos --install
+	$(BIN)/python -m tests.lifetime $(LIFETIME)
 
 pictures: $(VENV)/ready
 	@$(BIN)/python -m tests.console.browser

@@ -87,7 +87,7 @@ class Streams:
             except (aiohttp.ClientError, OSError):
                 return None
             if url in self._streams and self._streams[url].is_open:  # Another caller was faster.
-                await Stream(socket).close()
+                await socket.close()
             else:
                 self._streams[url] = Stream(socket)
         return self._streams[url]

@@ -1,0 +1,235 @@
+"""The applications that use the cluster, one for each kind of queue. Each has queues of its own, and works in steps."""
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+from tests.lifetime.aws import ACCOUNT, REGION, Aws, decode_content, encode_attributes
+from tests.lifetime.client import Client, encode
+from tests.lifetime.contents import KIB, TAG, Content, aws_content, native_content
+from tests.lifetime.model import Observed
+from tests.lifetime.queues import UNCONFIRMED_LEASE_S, Queue
+from tests.lifetime.site import DAY_S
+from tests.lifetime.violation import Violation, until_none
+
+DAY_MS = DAY_S * 1000
+YEAR_DAYS, SQS_RETENTION_DAYS = 366, 4
+
+
+class Application:
+    def __init__(self, client: Client, rng: random.Random, *queues: Queue) -> None:
+        self.client, self.rng, self.queues = client, rng, queues
+        self.steps = 0
+
+    async def create(self) -> None:
+        for queue in self.queues:
+            await queue.create()
+
+    def batch(self) -> range:
+        return range(self.rng.choice((1, 1, 4, 12)))
+
+    async def step(self) -> None:
+        raise NotImplementedError
+
+
+class Worker(Application):
+    """Sends batches to one queue, and consumes them. `options` draws the options of a message in a step."""
+
+    def __init__(self, queue: Queue, options: Callable[[random.Random, int], dict[str, Any]]) -> None:
+        super().__init__(queue.client, queue.rng, queue)
+        self._options = options
+
+    async def step(self) -> None:
+        await self.queues[0].send([self._options(self.rng, self.steps) for _ in self.batch()])
+        await self.queues[0].consume()
+
+
+def timed(rng: random.Random, step: int) -> dict[str, Any]:
+    options = {"delay_ms": rng.choice((3000, DAY_MS, 30 * DAY_MS))} if rng.random() < 0.08 else {}
+    return options | ({"ttl_ms": rng.choice((DAY_MS, 360 * DAY_MS))} if rng.random() < 0.1 else {})
+
+
+def grouped(rng: random.Random, step: int) -> dict[str, Any]:
+    """A message that stays blocks its group, so the groups change."""
+    return {"group": f"{step // 4}-{rng.randrange(3)}".rjust(rng.choice((1, 128)), "g")}
+
+
+def prioritized(rng: random.Random, step: int) -> dict[str, Any]:
+    return {"priority": rng.choice((0, 5, 9)), "key": f"order-{rng.randrange(10)}".ljust(rng.choice((1, 200)), "k")}
+
+
+class Deduplicating(Application):
+    """Repeats a deduplication id of its previous step, which may have been before a long procedure."""
+
+    async def step(self) -> None:
+        (queue,) = self.queues
+        # The newest message in the model tells the ids apart, also after the model was rolled back for a restore.
+        previous = queue.model.messages.get(queue.model.last_id)
+        if previous is not None and previous.sent_s > queue.now_s() - DAY_S:
+            (result,) = await queue.send([{"dedup_id": previous.group}])
+            if not result.get("duplicate"):
+                raise Violation(f"queue {queue.name}: doubled: the deduplication id {previous.group} was forgotten")
+        await queue.consume()
+        name = f"{self.rng.getrandbits(64):x}"
+        await queue.send([{"dedup_id": name, "group": name}])
+
+
+class Publisher(Application):
+    """Publishes to a topic, so that the messages of two queues share their bodies and leave at different times."""
+
+    topic = "/v1/topics/news"
+
+    async def create(self) -> None:
+        await super().create()
+        await self.client.request("PUT", self.topic, {})
+        for queue in self.queues:
+            await self.client.request("PUT", f"{self.topic}/subscriptions/{queue.name}", {"queue": queue.name})
+
+    async def step(self) -> None:
+        protocol, contents = self.queues[0].protocol(), [native_content(self.rng) for _ in self.batch()]
+        for queue in self.queues:
+            queue.model.arriving += map(queue.message, contents)
+        batch = [encode(content, protocol) for content in contents]
+        await self.client.request("POST", f"{self.topic}/messages", {"messages": batch}, protocol)
+        for queue in self.queues:
+            await queue.identify_arrivals()
+            await queue.consume()
+
+
+class Failing(Application):
+    """Dead-letters some messages, and redrives them once there are enough."""
+
+    async def step(self) -> None:
+        dead, source = self.queues
+        await source.send([{} for _ in self.batch()])
+        while received := await source.receive(may_subscribe=False):
+            failed = [each for each in received if self.rng.random() < 0.15]
+            await source.ack([each for each in received if each not in failed])
+            for each in await source.nack(failed):
+                dead.model.arriving.append(dead.message(source.model.messages.pop(each).content))
+        await dead.identify_arrivals()
+        if len(dead.model.messages) > 15:
+            source.model.arriving += [source.message(each.content) for each in dead.model.messages.values()]
+            dead.model.messages.clear()
+            await self.client.request("POST", f"{dead.path}/redrive", {})
+
+            async def remaining() -> int:
+                await source.identify_arrivals()
+                return len(source.model.arriving)
+
+            await until_none(remaining, "the redriven messages arrive")
+
+
+class Pipeline(Application):
+    """Takes CloudEvents, and passes them to the next queue in a transaction."""
+
+    async def step(self) -> None:
+        first, second = self.queues
+        body, event = self.rng.choice((b"", b"\xff", b"\xff" + self.rng.randbytes(5 * KIB))), f"{self.steps}"
+        headers = {"ce-specversion": "1.0", "ce-id": event, "ce-source": "/shop", "ce-type": "ordered"}
+        headers["content-type"] = "application/octet-stream"
+        message = first.message(Content(body or "", headers))  # data that is valid UTF-8 is stored as text
+        headers = {name.title(): value for name, value in headers.items()}
+        sent = await self.client.request("POST", f"{first.path}/messages", body, "cloudevents", headers=headers)
+        first.model.sent(sent["messages"][0]["message_id"], message)
+        if received := await first.receive(may_subscribe=False):
+            results = [second.message(native_content(self.rng)) for _ in self.batch()]
+            transaction = {
+                "acks": [{"queue": first.name, "receipts": [first.model.messages.pop(n).receipt for n in received]}],
+                "sends": [{"queue": second.name, "messages": [encode(each.content, "json") for each in results]}],
+            }
+            await self.client.request("POST", "/v1/transactions", transaction, "transaction")
+            second.model.arriving += results
+            await second.identify_arrivals()
+        await second.consume()
+
+
+class SqsWorker(Application):
+    """Sends through SQS, or through an SNS topic, and receives through SQS or the native API."""
+
+    def __init__(self, aws: Aws, queue: Queue, topic: str = "") -> None:
+        super().__init__(queue.client, queue.rng, queue)
+        self._aws, self._topic = aws, topic
+
+    async def create(self) -> None:
+        (queue,) = self.queues
+        attributes = {"FifoQueue": "true"} if queue.model.is_fifo else {}
+        await self._aws.call("sqs", "create_queue", QueueName=queue.name, Attributes=attributes)
+        if self._topic:
+            self._arn = (await self._aws.call("sns", "create_topic", Name=self._topic))["TopicArn"]
+            subscription = {"Protocol": "sqs", "Endpoint": f"arn:aws:sqs:{REGION}:{ACCOUNT}:{queue.name}"}
+            raw = {"RawMessageDelivery": "true"}
+            await self._aws.call("sns", "subscribe", TopicArn=self._arn, Attributes=raw, **subscription)
+
+    async def step(self) -> None:
+        (queue,) = self.queues
+        for _ in range(2):
+            await self._send(queue)
+        await queue.identify_arrivals()
+        await (queue.consume() if self.rng.random() < 0.4 else self._receive_and_delete(queue))
+
+    async def _send(self, queue: Queue) -> None:
+        is_large = self.client.site.is_upgraded and not self._topic
+        content = aws_content(self.rng, (1024 if is_large else 256) * KIB)
+        options = grouped(self.rng, self.steps) if queue.model.is_fifo else {}
+        message, arguments = queue.message(content, options), {"MessageAttributes": encode_attributes(content)}
+        if options:
+            arguments |= {"MessageGroupId": message.group, "MessageDeduplicationId": content.attributes[TAG]}
+        if self._topic:
+            response = await self._aws.attempt("sns", "publish", TopicArn=self._arn, Message=content.body, **arguments)
+        else:
+            response = await self._aws.attempt("sqs", "send_message", queue.name, MessageBody=content.body, **arguments)
+        message.is_uncertain = response is None
+        queue.model.arriving.append(message)
+
+    async def _receive_and_delete(self, queue: Queue) -> None:
+        began_s, model = queue.now_s(), queue.model
+        arguments = {
+            "MaxNumberOfMessages": 10,
+            "VisibilityTimeout": UNCONFIRMED_LEASE_S,
+            "MessageAttributeNames": ["All"],
+        }
+        response = await self._aws.attempt("sqs", "receive_message", queue.name, **arguments) or {}
+        received_s = queue.now_s()
+        await queue.identify_arrivals()
+        handles = {}
+        for each in response.get("Messages", []):
+            content = decode_content(each)
+            tags = {message.content.attributes[TAG]: number for number, message in model.messages.items()}
+            observed = Observed(tags.get(content.attributes[TAG], 0), content)
+            model.delivered(observed, began_s + UNCONFIRMED_LEASE_S, received_s)
+            handles[observed.id] = each["ReceiptHandle"]
+        for number, handle in handles.items():
+            await self._aws.call("sqs", "delete_message", queue.name, ReceiptHandle=handle)
+            if model.messages[number].is_surely_leased(queue.now_s()):
+                del model.messages[number]
+            else:  # SQS does not report that a receipt was stale
+                model.messages[number].is_uncertain = True
+
+
+def all_applications(client: Client, seed: str) -> list[Application]:
+    """Return the applications. The names of each one's queues share a prefix, so that a split keeps them together."""
+    aws = Aws(client)
+
+    def rng(name: str) -> random.Random:
+        return random.Random(f"{seed}/{name}")
+
+    def queue(name: str, retention_days: int = YEAR_DAYS, **settings: Any) -> Queue:
+        return Queue(client, rng(name), name, retention_days, **settings)
+
+    limits = {"single_active": True, "concurrency_max": 1000, "rate": {"messages": 500}, "history_ms": DAY_MS}
+    dead_letters = queue("mail-dead"), queue("mail-outgoing", attempts_max=1, dead_letter_queue="mail-dead")
+    return [
+        Worker(queue("shop-orders", SQS_RETENTION_DAYS), timed),
+        Worker(queue("billing.fifo", fifo=True), grouped),
+        Worker(queue("urgent", 14, ageing_ms=DAY_MS), lambda *draw: prioritized(*draw) | timed(*draw)),
+        Worker(queue("tenants", fair=True, group_concurrency_max=100), grouped),
+        Worker(queue("limited", **limits), timed),
+        Deduplicating(client, rng("payments"), queue("payments", dedup_window_ms=2 * DAY_MS)),
+        Publisher(client, rng("news"), queue("news-archive"), queue("news-feed", SQS_RETENTION_DAYS)),
+        Failing(client, rng("mail"), *dead_letters),
+        Pipeline(client, rng("events"), queue("events-raw"), queue("events-parsed")),
+        SqsWorker(aws, queue("jobs", SQS_RETENTION_DAYS)),
+        SqsWorker(aws, queue("steps.fifo", SQS_RETENTION_DAYS, fifo=True)),
+        SqsWorker(aws, queue("alerts-inbox", SQS_RETENTION_DAYS), topic="alerts"),
+    ]

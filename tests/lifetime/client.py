@@ -1,0 +1,144 @@
+"""The application's client of the native API: JSON, MessagePack and streams, retried until the outcome is known."""
+
+import asyncio
+import base64
+import json
+import random
+import time
+import uuid
+from collections import Counter
+from collections.abc import Container
+from typing import Any
+
+import aiohttp
+import msgspec
+
+from tests.chaos.streams import RESPONSE_TIMEOUT_S, Streams
+from tests.lifetime.checks import cluster_problems
+from tests.lifetime.contents import Content
+from tests.lifetime.machine import Machine
+from tests.lifetime.model import Observed
+from tests.lifetime.site import Site
+from tests.lifetime.violation import Violation
+
+RETRY_S = 0.3
+UNEXPLAINED_S = 20.0
+"""How long requests may fail on nodes whose `doctor` reports nothing."""
+SUBSCRIPTION_S = 0.5
+STREAM_BYTES_MAX = 1_000_000
+"""Larger requests go by HTTP, because a stream does not take them."""
+CODECS = {"json": msgspec.json, "msgpack": msgspec.msgpack}
+
+
+def encode(content: Content, protocol: str) -> dict[str, Any]:
+    is_base64 = isinstance(content.body, bytes) and protocol != "msgpack"
+    body = {"body_base64": base64.b64encode(content.body).decode()} if is_base64 else {"body": content.body}
+    return body | ({"attributes": content.attributes} if content.attributes else {})
+
+
+def decode(message: dict[str, Any]) -> Observed:
+    body = base64.b64decode(message["body_base64"]) if "body_base64" in message else message["body"]
+    return Observed(message["message_id"], Content(body, message.get("attributes", {})), message.get("receipt", ""))
+
+
+class Client:
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.requests = Counter[str]()
+        """Successful requests by protocol."""
+        self._streams: dict[aiohttp.ClientSession, Streams] = {}
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        document: Any = None,
+        protocol: str = "json",
+        *,
+        allowed: Container[int] = (),
+        headers: dict[str, str] | None = None,
+    ) -> Any:
+        """Return the response, or the status if it is one of the `allowed` errors. `document` may be raw bytes."""
+        if protocol == "stream" and len(json.dumps(document)) > STREAM_BYTES_MAX:
+            protocol = "json"
+        key, unexplained_since_s = uuid.uuid4().hex, time.monotonic()
+        while True:
+            machine, status, response = random.choice(self.site.members or [None]), 0, None
+            if machine is not None and protocol == "stream":
+                status, response = await self._by_stream(machine, path, document, key)
+            elif machine is not None:
+                all_headers = (headers or {}) | ({} if method == "GET" else {"Idempotency-Key": key})
+                status, response = await self._by_http(machine, method, path, document, protocol, all_headers)
+            if 200 <= status < 300:
+                self.requests[protocol] += 1
+                return response
+            if status in allowed:
+                return status
+            if status not in (0, 503) and not (status == 507 and self.site.are_disks_full):
+                raise Violation(f"{method} {path} on {machine.name} returned {status}: {response}")
+            if not status or not self.site.is_upgraded or await cluster_problems(self.site, machine) != []:
+                unexplained_since_s = time.monotonic()
+            elif time.monotonic() > unexplained_since_s + UNEXPLAINED_S:
+                raise Violation(f"{method} {path} keeps failing on {machine.name}, but doctor is silent: {response}")
+            await asyncio.sleep(RETRY_S)
+
+    async def _by_http(
+        self, machine: Machine, method: str, path: str, document: Any, protocol: str, headers: dict[str, str]
+    ) -> tuple[int, Any]:
+        encoding = protocol if protocol in CODECS else "json"
+        data = document if document is None or isinstance(document, bytes) else CODECS[encoding].encode(document)
+        headers = {"Content-Type": f"application/{encoding}", "Accept": f"application/{encoding}"} | headers
+        try:
+            async with self.site.http.request(method, self.site.url(machine) + path, data=data, headers=headers) as got:
+                codec = msgspec.msgpack if "msgpack" in got.content_type else msgspec.json
+                return got.status, codec.decode(body) if (body := await got.read()) else None
+        except (aiohttp.ClientError, OSError):
+            return 0, None
+
+    async def _stream(self, machine: Machine):
+        http = self.site.http
+        return await self._streams.setdefault(http, Streams()).to(http, self.site.url(machine))
+
+    async def _by_stream(self, machine: Machine, path: str, document: Any, key: str) -> tuple[int, Any]:
+        _, _, collection, name, action = path.split("/")
+        kind = action if action != "messages" else "publish" if collection == "topics" else "send"
+        stream = await self._stream(machine)
+        return (0, None) if stream is None else await stream.call(kind, name, document, {"idempotency_key": key})
+
+    async def subscribe(self, queue: str, request: dict[str, Any]) -> list[Observed]:
+        """Subscribe until the first delivery, or briefly if there is none, and return all deliveries."""
+        stream = await self._stream(random.choice(self.site.members)) if self.site.members else None
+        if stream is None:
+            return []
+        frames, delivered = asyncio.Queue[Any](), []
+        subscription = await stream.send(frames, "subscribe", queue, request)
+        try:
+            async with asyncio.timeout(SUBSCRIPTION_S):
+                while (frame := await frames.get())[0] == "ok":
+                    pass
+            frames.put_nowait(frame)
+        except TimeoutError:
+            pass
+        try:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                await stream.call("unsubscribe", subscription)
+        except TimeoutError:
+            await stream.close()
+        stream.forget(subscription)
+        while not frames.empty():
+            kind, _, payload = frames.get_nowait()
+            delivered += map(decode, payload["messages"]) if kind == "messages" else []
+        self.requests["subscription"] += bool(delivered)
+        return sorted(delivered, key=lambda each: each.id)
+
+    async def listing(self, queue: str, after: int = 0) -> list[Observed]:
+        """Return all messages of a queue after an id, in any state."""
+        found = []
+        while page := (await self.request("GET", f"/v1/queues/{queue}/messages?limit=1000&after={after}"))["messages"]:
+            found += map(decode, page)
+            after = found[-1].id
+        return found
+
+    async def close(self) -> None:
+        for streams in self._streams.values():
+            await streams.close()

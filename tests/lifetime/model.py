@@ -1,0 +1,123 @@
+"""The expected contents of a queue. One client uses each queue, one request at a time, so the model is exact.
+
+Times are those of the machines' wall clocks, which are always right. Each deadline is the earliest that the cluster may
+use, because it is counted from before the request.
+"""
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from tests.lifetime.contents import Content
+from tests.lifetime.violation import Violation
+
+CLOCK_TOLERANCE_S = 2.0
+"""How far cluster time may be from the wall clocks. It takes its start from clock readings that were in transit."""
+
+
+@dataclass
+class Message:
+    content: Content
+    sent_s: float
+    due_s: float
+    expires_s: float
+    group: str = ""
+    leased_until_s: float = 0.0
+    receipt: str = ""
+    deliveries: int = 0
+    is_uncertain: bool = False
+    """Whether a request with an unknown outcome has stored or removed it."""
+
+    def may_be_missing(self, now_s: float) -> bool:
+        return self.is_uncertain or now_s > self.expires_s - CLOCK_TOLERANCE_S
+
+    def is_surely_leased(self, now_s: float) -> bool:
+        return now_s < self.leased_until_s - CLOCK_TOLERANCE_S
+
+
+class Observed(NamedTuple):
+    """A message in a response."""
+
+    id: int
+    content: Content
+    receipt: str = ""
+
+
+@dataclass
+class QueueModel:
+    name: str
+    retention_s: float
+    is_fifo: bool = False
+    messages: dict[int, Message] = field(default_factory=dict)
+    last_id: int = 0
+    arriving: list[Message] = field(default_factory=list)
+    """Messages whose ids are not known yet, because they come from a topic, from another queue or through SQS."""
+
+    def _violation(self, text: str) -> Violation:
+        return Violation(f"queue {self.name}: {text}")
+
+    def sent(self, message_id: int, message: Message) -> None:
+        if message_id <= self.last_id:
+            raise self._violation(f"id reused: a send returned {message_id} after {self.last_id}")
+        self.messages[message_id], self.last_id = message, message_id
+
+    def identify(self, listed: list[Observed]) -> None:
+        """Give ids to the arriving messages that a listing shows."""
+        for each in listed:
+            if each.id > self.last_id:
+                matches = [message for message in self.arriving if message.content == each.content]
+                if not matches:
+                    raise self._violation(
+                        f"doubled: message {each.id}, {each.content}, was not sent or is stored twice"
+                    )
+                self.arriving.remove(matches[0])
+                matches[0].is_uncertain = False
+                self.sent(each.id, matches[0])
+
+    def _known(self, observed: Observed) -> Message:
+        message = self.messages.get(observed.id)
+        if message is None:
+            raise self._violation(f"doubled: message {observed.id}, {observed.content}, was removed or never sent")
+        if message.content != observed.content:
+            raise self._violation(f"altered: message {observed.id} was {message.content}, and is {observed.content}")
+        return message
+
+    def delivered(self, observed: Observed, leased_until_s: float, now_s: float) -> None:
+        message = self._known(observed)
+        if now_s < message.due_s - CLOCK_TOLERANCE_S:
+            raise self._violation(f"early: message {observed.id} came {message.due_s - now_s:.0f} s before it was due")
+        if message.is_surely_leased(now_s):
+            remaining_s = message.leased_until_s - now_s
+            raise self._violation(f"early: message {observed.id} came again {remaining_s:.0f} s before its lease ended")
+        for earlier_id, earlier in self.messages.items():
+            is_before = self.is_fifo and earlier_id < observed.id and earlier.group == message.group
+            if is_before and not earlier.deliveries and not earlier.may_be_missing(now_s):
+                raise self._violation(f"out of order: message {observed.id} came before {earlier_id} of its group")
+        message.deliveries += 1
+        message.leased_until_s, message.receipt = leased_until_s, observed.receipt
+
+    def stale(self, message_id: int, now_s: float) -> None:
+        """Note that a receipt was refused."""
+        message = self.messages[message_id]
+        if message.is_surely_leased(now_s):
+            raise self._violation(f"early: the lease of message {message_id} ended before its time")
+        message.leased_until_s, message.receipt = 0.0, ""
+
+    def missing(self, message_id: int, now_s: float) -> None:
+        """Note that the cluster does not have a message."""
+        message = self.messages.pop(message_id)
+        if not message.may_be_missing(now_s):
+            age_s, left_s = now_s - message.sent_s, message.expires_s - now_s
+            raise self._violation(
+                f"lost: message {message_id}, {message.content}, is gone after {age_s:.0f} s, {left_s:.0f} s too soon"
+            )
+
+    def audit(self, listed: list[Observed], now_s: float) -> None:
+        """Compare with a complete listing of the queue."""
+        self.identify(listed)
+        for each in listed:
+            self._known(each)
+        for message_id in sorted(self.messages.keys() - {each.id for each in listed}):
+            self.missing(message_id, now_s)
+        for message in self.arriving:
+            if not message.may_be_missing(now_s):
+                raise self._violation(f"lost: {message.content} was accepted, and never arrived")

@@ -1,0 +1,17 @@
+"""The procedures of `docs/operate/`. Each runs the manual's own commands, and waits only for what the manual says."""
+
+from tests.lifetime.procedures import backups, deploy, members, recovery, routine, security, shards, upgrades
+from tests.lifetime.procedures.life import PROCEDURES, Life
+
+__all__ = [
+    "PROCEDURES",
+    "Life",
+    "backups",
+    "deploy",
+    "members",
+    "recovery",
+    "routine",
+    "security",
+    "shards",
+    "upgrades",
+]

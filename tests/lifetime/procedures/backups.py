@@ -1,0 +1,173 @@
+"""Taking, checking and restoring backups. A directory that all machines share takes the place of S3."""
+
+import re
+from datetime import UTC, datetime
+from pathlib import Path
+
+import aiohttp
+
+from tests.lifetime.checks import doctor_reports
+from tests.lifetime.client import decode
+from tests.lifetime.machine import SITE, stop_service
+from tests.lifetime.manual import commands, follows, substitute
+from tests.lifetime.procedures.deploy import prepare_cluster, start_nodes
+from tests.lifetime.procedures.life import Backup, Life, procedure
+from tests.lifetime.site import Site
+from tests.lifetime.violation import Violation, until_none
+
+PAGE = "backup.md"
+CREATE_KEY, TAKE = commands(PAGE, "Take a backup").splitlines()
+CONTINUOUSLY = commands(PAGE, "Back up continuously")
+CHECK = commands(PAGE, "Check a backup")
+INIT_WITH_SEAL_KEY = commands(PAGE, "Restore a cluster", "init")
+RESTORE_FIRST = commands(PAGE, "Restore a cluster", "--at")
+RESTORE_OTHER = commands(PAGE, "Restore a cluster", "--restore-id")
+RESUME = commands(PAGE, "Restore a cluster", "resume")
+RESTORE_WITH_PORTS = commands(PAGE, "Clusters with shards")
+RESTORE_FORK, SERVE_FORK = commands(PAGE, "Fork production onto a laptop").splitlines()
+follows(PAGE, "Restore a cluster", steps=7)
+
+BUCKET, EXAMPLE_TIME = "s3://bucket/prod", "2027-01-09T03:12:00Z"
+DESTINATIONS = SITE / "backups"
+CONTINUOUS = DESTINATIONS / "continuous"
+KEY = {"backup.key": str(SITE / "backup.key")}
+INTERVALS = {"15m": "8s", "7d": "30s"}
+
+
+async def keep_backups_running(site: Site) -> None:
+    """Start the backup process if no machine runs it, as its systemd unit and the manual's procedures do."""
+    if any(machine.backup and machine.backup.process.poll() is None for machine in site.members):
+        return
+    await stop_backups(site)
+    machine = site.members[0]
+    if not DESTINATIONS.exists():
+        CONTINUOUS.mkdir(parents=True)
+        await site.run(CREATE_KEY, KEY, on=machine)
+    machine.backup = machine.start_service(
+        "backup", substitute(CONTINUOUSLY, KEY | INTERVALS | {BUCKET: str(CONTINUOUS)})
+    )
+
+
+async def stop_backups(site: Site) -> None:
+    for machine in site.machines:
+        await machine.stop_backup()
+
+
+def _points(folder: Path) -> list[int]:
+    return [int(path.name) for path in folder.glob("*") if path.name.isdigit()]
+
+
+def pruned_points() -> int:
+    """Count the restore points that `--keep` has deleted."""
+    numbers = [_points(folder) for folder in CONTINUOUS.glob("*/points")]
+    return sum(max(each) - len(each) for each in numbers if each)
+
+
+@procedure(weight=2)
+async def take_backup(life: Life) -> None:
+    """Take a single backup for a restore in the future, and check it."""
+    site, machine = life.site, life.rng.choice(life.site.members)
+    destination = DESTINATIONS / f"single-{len(list(DESTINATIONS.iterdir()))}"
+    destination.mkdir()
+    async with life.traffic.paused():
+        await site.run(TAKE, KEY | {"/mnt/backups": str(destination)}, on=machine)
+        life.backups.append(Backup(str(destination), life.traffic.save(), site.key))
+    await site.run(CHECK, KEY | {BUCKET: str(destination)})
+
+
+async def _restore(life: Life, backup: Backup, at: str = "") -> None:
+    """Lose all machines, and restore onto three new ones days later. `at` has the flags that choose the point."""
+    site = life.site
+    async with life.traffic.paused():
+        site.destroy(*site.members)
+        site.pass_days(life.days_of_downtime())
+        await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cp old-certs/seal.key .")
+        await prepare_cluster(site, INIT_WITH_SEAL_KEY)
+        first, *others = site.members
+        common = KEY | {BUCKET: backup.destination}
+        if not at and life.has_shards and life.rng.random() < 0.5:
+            names = {f"n{number}=": f"{machine.name}=" for number, machine in enumerate(site.members, 1)}
+            others[0].configure(shard_ports="7901-7916")
+            for machine in site.members:
+                await site.run(RESTORE_WITH_PORTS, common | names, on=machine)
+        else:
+            output = await site.run(RESTORE_FIRST, common | {f"--at {EXAMPLE_TIME}": at}, on=first)
+            example, restore_id = (re.search(r"--restore-id (\S+)", text)[1] for text in (RESTORE_OTHER, output))
+            for machine in others:
+                await site.run(RESTORE_OTHER, common | {example: restore_id}, on=machine)
+        site.use_key(backup.key)
+        life.traffic.roll_back(backup.models)
+        await start_nodes(site, *site.members)
+        await life.traffic.audit()  # the operator inspects the queues
+        await doctor_reports(site, first, "paused")
+        await site.run(RESUME)
+        life.has_shards = bool(await site.placement())
+
+
+@procedure(weight=2)
+async def restore_old_backup(life: Life) -> None:
+    if not life.backups:
+        await take_backup(life)
+        await life.traffic.progress()
+    await _restore(life, life.rng.choice(life.backups))
+
+
+@procedure()
+async def restore_point_in_time(life: Life) -> None:
+    """Restore the continuous backup to a time before its newest point."""
+
+    def newest() -> tuple[Path, int]:
+        folder = max(CONTINUOUS.glob("*/points"), key=lambda path: path.stat().st_mtime)
+        return folder, max(_points(folder), default=0)
+
+    async def further_points(count: int) -> None:
+        folder, number = newest()
+
+        async def missing() -> bool:
+            return newest() < (folder, number + count) if newest()[0] == folder else max(_points(newest()[0])) < count
+
+        await until_none(missing, f"the backup process writes {count} restore points")
+
+    async def has_no_point() -> bool:
+        return not any(CONTINUOUS.glob("*/points/0*"))
+
+    await until_none(has_no_point, "the backup process writes its first restore point")
+    async with life.traffic.paused():
+        await further_points(2)  # the first may have begun before the pause
+        at = datetime.fromtimestamp(life.site.now_s(), UTC).isoformat(timespec="milliseconds")
+        backup = Backup(str(CONTINUOUS), life.traffic.save(), life.site.key)
+        await further_points(1)  # so that no later write can be stamped before that time
+    await further_points(1)
+    await stop_backups(life.site)
+    await _restore(life, backup, f"--at {at} --cluster {newest()[0].parent.name}")
+
+
+@procedure(weight=0.5)
+async def fork_onto_laptop(life: Life) -> None:
+    """Restore a backup as a single node on the workstation, and compare its queues with the models."""
+    site = life.site
+    if not life.backups:
+        await take_backup(life)
+    backup, raft = life.backups[-1], " --raft 127.0.0.1:7800" if life.has_shards else ""
+    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | {BUCKET: backup.destination})
+    fork = site.workstation.start_service("fork", SERVE_FORK + raft)
+
+    async def difference() -> object:
+        for model in backup.models:
+            listed = []
+            try:
+                while True:
+                    path = f"/v1/queues/{model.name}/messages?limit=1000&after={listed[-1].id if listed else 0}"
+                    async with laptop.get(f"http://127.0.0.1:7700{path}", raise_for_status=True) as response:
+                        if not (page := (await response.json())["messages"]):
+                            break
+                    listed += map(decode, page)
+            except aiohttp.ClientError as error:
+                return repr(error)
+            if {each.id: each.content for each in listed} != {n: each.content for n, each in model.messages.items()}:
+                raise Violation(f"the fork's queue {model.name} differs from the original at the restore point")
+        return None
+
+    async with aiohttp.ClientSession() as laptop:
+        await until_none(difference, "the fork lists its queues")
+    await stop_service(fork)

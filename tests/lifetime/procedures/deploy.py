@@ -1,0 +1,80 @@
+"""Deploying a cluster, and preparing further machines."""
+
+import asyncio
+import re
+
+from tests.chaos.network import HTTP_PORT
+from tests.lifetime.machine import MIB, Machine
+from tests.lifetime.manual import commands
+from tests.lifetime.site import Site
+from tests.releases.checkout import Checkout
+
+PAGE = "deploy.md"
+CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
+(INIT,) = (line for line in CREATE_FILES.splitlines() if line.startswith("trimaran init"))
+START = commands(PAGE, "3. Start the nodes")
+CREATE_KEY = commands(PAGE, "4. Create the admin key", "keys create")
+SHOW_CLUSTER = commands(PAGE, "4. Create the admin key", "export")
+
+SETTINGS = {
+    "store_bytes_max": 256 * MIB,  # which makes log files of 2 MiB
+    "room_reserve_bytes": 16 * MIB,  # every release knows this name
+    "scrub_interval_ms": 10_000,
+}
+EXAMPLE_NODES = "n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
+
+
+def created_key(output: str) -> str:
+    return re.findall(r"TRIMARAN_KEY=(\S+)", output)[0]
+
+
+def node_list(machines: list[Machine]) -> str:
+    return " ".join(f"{machine.name}={machine.address}" for machine in machines)
+
+
+def adapt_settings(site: Site, machine: Machine) -> None:
+    """Add the run's settings to the file that `trimaran init` wrote."""
+    machine.configure(**SETTINGS)
+    if not site.has_https:
+        machine.configure(https=None, plain_http=True)
+    if not site.has_ca:
+        machine.configure(tls=None)
+
+
+async def copy_files(site: Site, machine: Machine) -> None:
+    await site.run(f"scp trimaran-certs/{machine.name}/* root@{machine.address}:/etc/trimaran/")
+    adapt_settings(site, machine)
+
+
+async def prepare_cluster(site: Site, init: str = INIT) -> None:
+    """Give three new machines the files of a new cluster, and point the clients at them."""
+    site.members[:] = machines = [site.new_machine() for _ in range(3)]
+    replacements = {INIT: init.strip().replace(EXAMPLE_NODES, node_list(machines))}
+    for number, machine in enumerate(machines, 1):
+        replacements |= {f"/n{number}/": f"/{machine.name}/", f"@10.0.0.{number}": f"@{machine.address}"}
+    await site.run(CREATE_FILES, replacements)
+    site.trust(site.workstation.home / "trimaran-certs/ca.crt")
+    for machine in machines:
+        adapt_settings(site, machine)
+
+
+async def start_nodes(site: Site, *machines: Machine) -> None:
+    await asyncio.gather(*(site.run(START, on=machine) for machine in machines))
+
+
+async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool = True) -> None:
+    """Deploy the release under test, or an earlier release that is to be upgraded."""
+    await prepare_cluster(site)
+    for machine in site.members if release else ():
+        machine.install(release, is_under_test=False)
+        machine.configure(raft=machine.raft, http=f"0.0.0.0:{HTTP_PORT}")  # older releases do not know `*`
+        if not knows_plain_http:
+            machine.configure(plain_http=None)
+    await start_nodes(site, *site.members)
+    await site.ready(*site.members)
+    first = site.members[0]
+    first.install(site.release, is_under_test=True)  # the manual describes the commands of today
+    site.use_key(created_key(await site.run(CREATE_KEY, on=first)))
+    first.install(release or site.release, is_under_test=not release)
+    await site.run(SHOW_CLUSTER, {"ID:SECRET": site.key}, codes=(0, 1) if release else (0,))
+    site.is_upgraded = not release

@@ -1,0 +1,52 @@
+"""The state that procedures share, and their registry."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from tests.lifetime.model import QueueModel
+from tests.lifetime.site import Site
+from tests.lifetime.traffic import Traffic
+
+
+class Backup(NamedTuple):
+    """A destination, and the models and the admin key at its restore point."""
+
+    destination: str
+    models: list[QueueModel]
+    key: str
+
+
+@dataclass
+class Life:
+    site: Site
+    traffic: Traffic
+    has_shards: bool = False
+    backups: list[Backup] = field(default_factory=list)
+    """The single backups that the current seal key can restore, oldest first."""
+
+    def __post_init__(self) -> None:
+        self.rng = self.site.rng
+
+    def days_of_downtime(self) -> int:
+        """Draw a downtime: shorter than a weekend, longer than the shortest retention, or longer than most."""
+        return self.rng.choice((1, 2, 5, 5, 9, 40))
+
+
+class Procedure(NamedTuple):
+    run: Callable[[Life], Awaitable[None]]
+    weight: float
+    applies: Callable[[Life], bool]
+
+
+PROCEDURES: dict[str, Procedure] = {}
+
+
+def procedure(weight: float = 1.0, applies: Callable[[Life], bool] = lambda life: True):
+    """Register a function as a procedure, which a run chooses with this weight whenever it applies."""
+
+    def register(function):
+        PROCEDURES[function.__name__] = Procedure(function, weight, applies)
+        return function
+
+    return register

@@ -1,0 +1,78 @@
+"""Everyday work: keys, quotas, monitoring, the runbooks' commands, and the settings for a load balancer."""
+
+import tomllib
+
+from tests.lifetime.manual import PAGES, commands, follows
+from tests.lifetime.procedures.deploy import created_key
+from tests.lifetime.procedures.life import Life, procedure
+from tests.lifetime.procedures.members import restart_nodes
+from tests.lifetime.violation import Violation
+from tests.manual.pages import code_blocks
+
+CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
+TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
+MANAGE_KEYS = commands("access-keys.md", "Create, list and revoke keys")
+AUTHENTICATE = commands("access-keys.md", "Authenticate")
+QUOTAS = commands("quotas.md", "Set a quota")
+FIND = commands("console.md", "Finding messages")
+HEALTH = commands("monitoring.md", "Health checks")
+DOCTOR = commands("monitoring.md", "Find problems with doctor")
+MONITORING = [
+    commands("monitoring.md", heading) for heading in ("Watch queues with top", "Prometheus", "Alerts", "Audit log")
+]
+FIRST_AID = commands("runbooks.md", "Runbooks")
+ADD_DEAD_LETTER_QUEUE = commands("runbooks.md", "TrimaranMessageFailing", "queues set")
+INSPECT_OLD_QUEUE = commands("runbooks.md", "TrimaranQueueOld")
+INSPECT_MESSAGE = commands("runbooks.md", "TrimaranGroupBlocked")
+INSPECT_DEAD_LETTERS = commands("runbooks.md", "TrimaranGivenUp", "reasons")
+REDRIVE = commands("runbooks.md", "TrimaranGivenUp", "retry")
+follows("load-balancers.md", "Prepare the nodes", steps=2)
+
+
+@procedure(weight=0.5)
+async def manage_and_monitor(life: Life) -> None:
+    site = life.site
+    key = created_key(await site.run(CREATE_APPLICATION))
+    if "first order" not in await site.run(TRY_APPLICATION, {"APP_ID:APP_SECRET": key}):
+        raise Violation("the application's first message was not received")
+    key_id = {"TRIABCDEFGHIJKLMNOPQ": key.partition(":")[0]}
+    await site.run(QUOTAS, key_id)
+    await site.run(MANAGE_KEYS, key_id)
+    await site.run("rm -rf monitoring")
+    for block in (AUTHENTICATE, HEALTH, *MONITORING):
+        await site.run(block)
+    await site.run(DOCTOR, codes=(0, 1))  # the applications have dead letters
+    await site.run(FIND, {"mails": "urgent"}, codes=(0, 1))  # 1 if nothing matches
+    await site.run("trimaran queues delete orders --yes")
+
+
+@procedure(weight=0.5)
+async def follow_runbooks(life: Life) -> None:
+    """Inspect a queue whose seventh message fails, and redrive its dead letters."""
+    site, client = life.site, life.traffic.client
+    name = f"orders{life.rng.getrandbits(32)}"
+    queue = {"orders": name}
+    await site.run(FIRST_AID, {FIRST_AID.splitlines()[0]: ""}, codes=(0, 1))
+    await client.request("PUT", f"/v1/queues/{name}", {})
+    await client.request("POST", f"/v1/queues/{name}/messages", {"messages": [{"body": ""}] * 8})
+    for block in (INSPECT_OLD_QUEUE, INSPECT_MESSAGE, ADD_DEAD_LETTER_QUEUE):
+        await site.run(block, queue)
+    for _ in range(10):
+        received = await client.request("POST", f"/v1/queues/{name}/receive", {"max": 8})
+        nack = {"receipts": [each["receipt"] for each in received["messages"]], "reason": "GatewayTimeout"}
+        await client.request("POST", f"/v1/queues/{name}/nack", nack)
+    for block in (INSPECT_DEAD_LETTERS, REDRIVE):
+        await site.run(block, queue)
+    if len(returned := await client.listing(name)) != 8:
+        raise Violation(f"{len(returned)} of 8 dead letters returned to their queue")
+    for each in (name, f"{name}-dead"):
+        await client.request("DELETE", f"/v1/queues/{each}")
+
+
+@procedure(weight=0.5)
+async def prepare_for_load_balancer(life: Life) -> None:
+    blocks = code_blocks((PAGES / "load-balancers.md").read_text())
+    (settings,) = (tomllib.loads(block.text) for block in blocks if block.language == "toml")
+    for machine in life.site.members:
+        machine.configure(**settings)
+    await restart_nodes(life)

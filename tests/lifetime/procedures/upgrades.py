@@ -1,0 +1,55 @@
+"""Upgrades from each release. A run that starts on an earlier release begins with one of these."""
+
+from tests.lifetime.machine import Machine
+from tests.lifetime.manual import commands, follows
+from tests.lifetime.procedures.life import Life
+from tests.releases.checkout import Checkout
+
+PAGE = "upgrading.md"
+BEFORE = commands(PAGE, "Rolling upgrade", "scrub")
+MAY_STOP = commands(PAGE, "Rolling upgrade", "may-stop")
+FINISH = commands(PAGE, "Finish the upgrade")
+follows(PAGE, "Rolling upgrade", steps=4)
+follows(PAGE, "Upgrading from store format 2", steps=3)
+
+
+async def _switch(life: Life, machine: Machine, release: Checkout | None) -> None:
+    """Switch a node to an earlier release, or for None to the release under test."""
+    site = life.site
+    await site.run(MAY_STOP, {"n2": machine.name})
+    await site.stop(machine)
+    machine.install(release or site.release, is_under_test=release is None)
+    await site.start(machine)
+    await site.ready(machine, query="" if release else "?for=rollout")
+
+
+async def upgrade_rolling(life: Life) -> None:
+    """Upgrade one node at a time, the leader last. The first one may go back once."""
+    site, previous = life.site, life.site.members[0].release
+    await site.run(BEFORE)
+    leader = (await site.get("/v1/cluster"))["shards"][0]["leader"]
+    first, *others = sorted(site.shuffled(), key=lambda machine: machine.name == leader)
+    await _switch(life, first, None)
+    if life.rng.random() < 0.5:
+        await life.traffic.progress()
+        await _switch(life, first, previous)
+        others.insert(0, first)
+    for machine in others:
+        await _switch(life, machine, None)
+    await life.traffic.progress()
+    await site.run(FINISH)
+    site.is_upgraded = True
+
+
+async def upgrade_from_format_2(life: Life) -> None:
+    site = life.site
+    async with life.traffic.paused():
+        await site.stop(*site.members)
+        site.pass_days(life.rng.choice((0, 0, 5)))
+        for machine in site.members:
+            machine.install(site.release, is_under_test=True)
+            machine.configure(plain_http=True)
+        await site.start(*site.members)
+    await site.ready(*site.members)
+    await site.run(FINISH)
+    site.is_upgraded = True

@@ -1,0 +1,173 @@
+"""One life of a cluster, in a sandbox: `python -m tests.lifetime.run PLAN DIRECTORY`."""
+
+import asyncio
+import json
+import random
+import sys
+import time
+import traceback
+from pathlib import Path
+
+import msgspec
+
+from tests.chaos.run import VERDICT, print_progress
+from tests.lifetime.checks import LogWatcher, disk_use_is_at_baseline, doctor_is_silent, replicas_agree
+from tests.lifetime.procedures import PROCEDURES, Life
+from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
+from tests.lifetime.procedures.deploy import deploy
+from tests.lifetime.procedures.upgrades import upgrade_from_format_2, upgrade_rolling
+from tests.lifetime.site import Site
+from tests.lifetime.traffic import Traffic
+from tests.lifetime.violation import Violation
+from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
+
+FIRST_SHARDED_LEVEL = 8
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """`first_release` is "" for a new cluster, and `release` is "" for the working tree."""
+
+    seed: int
+    first_release: str
+    https: bool
+    ca: bool
+    shards: bool
+    length: int
+    procedures: tuple[str, ...] = ()
+    """The procedures to run, in place of `length` random ones."""
+    release: str = ""
+
+    @classmethod
+    def draw(cls, seed: int, length: int, release: str = "", first: str | None = None) -> "Plan":
+        """Draw the plan of a seed. `first` overrides the release on which the cluster starts."""
+        rng, names = random.Random(f"plan/{seed}"), list(RELEASES)
+        earlier = names[: names.index(release)] if release else names
+        drawn = rng.choice(earlier) if earlier and rng.random() < 0.5 else ""
+        first = drawn if first is None else first
+        predates_https = bool(first) and not RELEASES[first].rolling_upgrade
+        https = rng.random() < 0.5 and not predates_https
+        return cls(
+            seed, first, https, https or predates_https or rng.random() < 0.3, rng.random() < 0.6, length, (), release
+        )
+
+    def describe(self) -> str:
+        tls = "HTTPS" if self.https else "HTTP, a CA" if self.ca else "HTTP, no CA"
+        return f"from {self.first_release or 'new'}, {tls}, {'with' if self.shards else 'no'} shards"
+
+
+class Verdict(msgspec.Struct):
+    plan: Plan
+    procedures: list[str] = []
+    """The procedures that were begun."""
+    counts: dict[str, int] = {}
+    """The maintenance events."""
+    requests: dict[str, int] = {}
+    messages: int = 0
+    body_bytes: int = 0
+    days: int = 0
+    seconds: float = 0.0
+    violation: str = ""
+
+
+class Run:
+    def __init__(self, plan: Plan, directory: Path) -> None:
+        self._plan, self._began_s, self.verdict = plan, time.monotonic(), Verdict(plan)
+        release = checkout(plan.release) if plan.release else WORKING_TREE
+        self._rng = random.Random(f"order/{plan.seed}")
+        site = Site(directory, random.Random(f"site/{plan.seed}"), release, self._report, https=plan.https, ca=plan.ca)
+        self._life, self._watcher = Life(site, Traffic(site, str(plan.seed))), LogWatcher(site)
+
+    def _report(self, text: str) -> None:
+        print_progress(f"  seed {self._plan.seed}, {time.monotonic() - self._began_s:3.0f} s: {text}")
+
+    async def execute(self) -> None:
+        """Live until the end or the first violation, and fill in the verdict."""
+        site, traffic, verdict = self._life.site, self._life.traffic, self.verdict
+        tasks = [asyncio.create_task(each) for each in (self._live(), traffic.run(), self._watcher.run())]
+        (ended, *_), _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+        verdict.counts = self._watcher.counts() | {"pruned backup points": pruned_points()}
+        if (error := ended.exception()) is not None:
+            while isinstance(error, ExceptionGroup):
+                error = error.exceptions[0]
+            verdict.violation = (
+                str(error) if isinstance(error, Violation) else "".join(traceback.format_exception(error))
+            )
+            await self._save_diagnostics()
+        elif never := [name for name, count in verdict.counts.items() if not count]:
+            verdict.violation = f"the run had no {', '.join(never)}"
+        verdict.requests, verdict.days = dict(traffic.client.requests), site.days
+        verdict.messages = sum(queue.sent for queue in traffic.queues)
+        verdict.body_bytes = sum(queue.sent_bytes for queue in traffic.queues)
+        verdict.seconds = time.monotonic() - self._began_s
+        await traffic.client.close()
+        await site.close()
+
+    async def _live(self) -> None:
+        life, site, plan = self._life, self._life.site, self._plan
+        first = RELEASES.get(plan.first_release)
+        await deploy(site, first and checkout(first.name), knows_plain_http=not first or first.rolling_upgrade)
+        await life.traffic.create()
+        await life.traffic.progress(steps=4)
+        if first is not None:
+            if plan.shards and (first.level or 0) >= FIRST_SHARDED_LEVEL:
+                await self._perform(PROCEDURES["enable_shards"].run)
+            await self._perform(upgrade_rolling if first.rolling_upgrade else upgrade_from_format_2)
+        await keep_backups_running(site)
+        if plan.shards and not life.has_shards:
+            await self._perform(PROCEDURES["enable_shards"].run)
+        disks_at = self._rng.randrange(plan.length)
+        for name in plan.procedures or ["replace_disks" if at == disks_at else "" for at in range(plan.length)]:
+            await self._perform(PROCEDURES[name or self._choose()].run)
+        self._report("draining")
+        await life.traffic.drain()
+        await site.run("trimaran scrub")
+        await replicas_agree(site)
+        await disk_use_is_at_baseline(site)
+        self._watcher.check()
+
+    def _choose(self) -> str:
+        """Choose a procedure that applies now. One that the run has had already is less likely."""
+        weights = {
+            name: each.weight / (1 + 3 * self.verdict.procedures.count(name))
+            for name, each in PROCEDURES.items()
+            if each.applies(self._life)
+        }
+        return self._rng.choices(list(weights), list(weights.values()))[0]
+
+    async def _perform(self, procedure) -> None:
+        """Run a procedure. Afterwards all queues must be served and match their models, and `doctor` be silent."""
+        life = self._life
+        self.verdict.procedures.append(procedure.__name__)
+        self._report(procedure.__name__)
+        await procedure(life)
+        await life.traffic.progress()
+        if life.site.is_upgraded:
+            await keep_backups_running(life.site)
+            await doctor_is_silent(life.site)
+        async with life.traffic.paused():
+            pass
+
+    async def _save_diagnostics(self) -> None:
+        site = self._life.site
+        paths = ("/v1/problems", "/readyz?verbose=1", "/v1/cluster", "/v1/shards?sample_ms=0")
+
+        async def save(machine) -> None:
+            responses = await asyncio.gather(*(site.call(machine, "GET", path) for path in paths))
+            files = {str(path): path.stat().st_blocks * 512 for path in machine.disk.place.rglob("*") if path.is_file()}
+            document = dict(zip(paths, responses, strict=True)) | {"files": files}
+            (site.logs / f"{machine.name}.json").write_text(json.dumps(document, indent=1))
+
+        await asyncio.gather(*map(save, site.machines), return_exceptions=True)
+
+
+async def main(plan: Plan, directory: Path) -> None:
+    run = Run(plan, directory)
+    await run.execute()
+    (directory / VERDICT).write_bytes(msgspec.json.encode(run.verdict))
+
+
+if __name__ == "__main__":
+    asyncio.run(main(msgspec.json.decode(sys.argv[1], type=Plan), Path(sys.argv[2])))

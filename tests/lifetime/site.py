@@ -1,0 +1,216 @@
+"""The operator's site: the cluster's machines, a workstation, the wall clock, and the clients' credentials."""
+
+import asyncio
+import json
+import random
+import re
+import ssl
+import time
+from collections.abc import Callable, Container, Iterable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+
+from tests.chaos.network import HUB, Network
+from tests.lifetime.machine import BOOT, CLOCK, Computer, Machine, prepare_sandbox
+from tests.lifetime.manual import substitute
+from tests.lifetime.violation import Violation, until_none
+from tests.releases.checkout import Checkout
+
+DAY_S = 86_400
+DAYS_MAX = 300
+"""The most days that can pass. OpenSSL reads the real clock, so certificates cannot be issued for a later year."""
+REQUEST_TIMEOUT_S = 20.0
+
+
+class Site:
+    """`release` is the release under test. `report` prints a line of progress."""
+
+    def __init__(
+        self, logs: Path, rng: random.Random, release: Checkout, report: Callable[[str], None], *, https: bool, ca: bool
+    ) -> None:
+        self.logs, self.rng, self.release, self.report = logs, rng, release, report
+        self.has_https, self.has_ca = https, ca
+        prepare_sandbox()
+        Network().build()
+        self.workstation = Computer("workstation", logs)
+        self.workstation.install(release, is_under_test=True)
+        self.members: list[Machine] = []
+        """The nodes that the clients use and that `peers` lists."""
+        self.machines: list[Machine] = []
+        self.key = ""
+        self.ca = self.workstation.home / "client-ca.crt"
+        self.days = 0
+        self.is_upgraded = False
+        """Whether the cluster runs the release under test, at its highest level."""
+        self.are_disks_full = False
+        self._named = self._addressed = 0
+        self._free_addresses: list[str] = []
+        self._sessions: list[aiohttp.ClientSession] = []
+
+    # --- machines -----------------------------------------------------------------------------------------------------
+
+    def new_address(self) -> str:
+        self._addressed += 1
+        return f"{HUB.rpartition('.')[0]}.{10 + self._addressed}"
+
+    def new_machine(self, address: str = "") -> Machine:
+        """Return a machine with a new name. By default it often has the address of one that was destroyed."""
+        self._named += 1
+        if not address and self._free_addresses and self.rng.random() < 0.7:
+            address = self._free_addresses.pop()
+        machine = Machine(f"n{self._named}", address or self.new_address(), self.logs)
+        machine.install(self.release, is_under_test=True)
+        self.machines.append(machine)
+        return machine
+
+    def destroy(self, *machines: Machine) -> None:
+        for machine in machines:
+            if machine in self.members:
+                self.members.remove(machine)
+            self.machines.remove(machine)
+            machine.destroy()
+
+    def release_addresses(self, *machines: Machine) -> None:
+        """Let new machines have the addresses of destroyed ones, which the cluster no longer lists as members."""
+        self._free_addresses += [machine.address for machine in machines]
+
+    def member(self, name: str) -> Machine:
+        return next(machine for machine in self.members if machine.name == name)
+
+    def shuffled(self) -> list[Machine]:
+        return self.rng.sample(self.members, len(self.members))
+
+    def update_peers(self) -> None:
+        for machine in self.members:
+            machine.configure(peers={member.name: member.raft for member in self.members})
+
+    async def start(self, *machines: Machine) -> None:
+        """Do `systemctl start trimaran`, which returns when the node listens."""
+        for machine in machines:
+            machine.start()
+        await self._wait_for("/healthz", machines)
+
+    async def stop(self, *machines: Machine) -> None:
+        await asyncio.gather(*(machine.stop() for machine in machines))
+
+    async def ready(self, *machines: Machine, query: str = "") -> None:
+        await self._wait_for(f"/readyz{query}", machines)
+
+    async def _wait_for(self, path: str, machines: Iterable[Machine]) -> None:
+        for machine in machines:
+
+            async def obstacle(machine: Machine = machine) -> object:
+                response = await self.call(machine, "GET", path)
+                return response[0] != 200 and response
+
+            await until_none(obstacle, f"{path} of {machine.name} returns 200")
+
+    # --- time ---------------------------------------------------------------------------------------------------------
+
+    def now_s(self) -> float:
+        """Return the time that all wall clocks show."""
+        return time.time() + self.days * DAY_S
+
+    def pass_days(self, days: int) -> None:
+        """Advance all wall clocks, and boot the machines. No process may run, because monotonic clocks stay."""
+        assert not any(machine.node or machine.backup for machine in self.machines)
+        days = min(days, DAYS_MAX - self.days)
+        self.days += days
+        CLOCK.write_text(str(self.days * DAY_S))
+        BOOT.write_text(str(time.clock_gettime(time.CLOCK_BOOTTIME)))
+        self.report(f"  {days} days pass")
+
+    # --- HTTP ---------------------------------------------------------------------------------------------------------
+
+    def url(self, machine: Machine) -> str:
+        return f"{'https' if self.has_https else 'http'}://{machine.http}"
+
+    def use_key(self, key: str) -> None:
+        """Give the clients and the operator another admin key."""
+        self.key = key
+        self._new_session()
+
+    def trust(self, ca: Path) -> None:
+        """Give the clients and the operator another CA file."""
+        self.ca.write_bytes(ca.read_bytes())
+        self._new_session()
+
+    def _new_session(self) -> None:
+        self._sessions.append(
+            aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self.ca)),
+                headers={"Authorization": aiohttp.encode_basic_auth(*self.key.split(":"))} if self.key else {},
+                timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S, sock_connect=2),
+            )
+        )
+
+    @property
+    def http(self) -> aiohttp.ClientSession:
+        return self._sessions[-1]
+
+    async def call(self, machine: Machine, method: str, path: str, document: Any = None) -> tuple[int, Any]:
+        """Send one request, and return its status and JSON body. The status is 0 if there is no response."""
+        try:
+            async with self.http.request(method, self.url(machine) + path, json=document) as response:
+                return response.status, json.loads(await response.read() or "null")
+        except (aiohttp.ClientError, OSError) as error:
+            return 0, repr(error)
+
+    async def get(self, path: str) -> Any:
+        """Return the first successful response of any member."""
+        response = None
+
+        async def obstacle() -> object:
+            nonlocal response
+            status, response = await self.call(random.choice(self.members), "GET", path)
+            return status != 200 and (status, response)
+
+        await until_none(obstacle, f"GET {path} succeeds")
+        return response
+
+    async def placement(self) -> dict[int, list[str]]:
+        """Return the nodes of each data shard."""
+        shards = (await self.get("/v1/shards?sample_ms=0"))["shards"]
+        return {each["shard"]: [replica["node"] for replica in each["replicas"]] for each in shards if each["shard"]}
+
+    async def close(self) -> None:
+        for session in self._sessions:
+            await session.close()
+
+    # --- commands -----------------------------------------------------------------------------------------------------
+
+    async def run(
+        self,
+        script: str,
+        replacements: dict[str, str] | None = None,
+        *,
+        on: Computer | None = None,
+        typed: str = "y",
+        codes: Container[int] = (0,),
+    ) -> str:
+        """Run a block of the manual, by default on the workstation, and return its output.
+
+        `replacements` has the real names and addresses for the manual's examples. `codes` are the allowed exit codes.
+        """
+        computer, replacements = on or self.workstation, replacements or {}
+        missing = [example for example in replacements if example not in script]
+        assert not missing, f"the manual no longer has {missing} in {script}: update its procedure"
+        urls = [self.url(machine) for machine in self.members]
+        defaults = {f"https://10.0.0.{number}:7700": url for number, url in zip((1, 2, 3), urls * 3, strict=False)}
+        script = substitute(script, defaults | ({} if self.has_https else {"https://": "http://"}) | replacements)
+        variables = {"TRIMARAN_URL": ",".join(urls), "TRIMARAN_KEY": self.key, "TRIMARAN_CA": str(self.ca)}
+        variables = {name: value for name, value in variables.items() if value and on is None and self.ca.exists()}
+        output = ""
+        for number, part in enumerate(re.split(r"^systemctl (.*) trimaran\n?", script, flags=re.MULTILINE)):
+            if number % 2:
+                await {"stop": self.stop, "start": self.start, "enable --now": self.start}[part](computer)
+            elif re.search(r"^[^#\s]", part, re.MULTILINE):
+                code, printed = await computer.shell(part, variables, typed)
+                with (self.logs / "commands.txt").open("a") as transcript:
+                    transcript.write(f"{time.strftime('%T')} {computer.name}$ {part.strip()}\n{printed}[{code}]\n")
+                if code not in codes:
+                    raise Violation(f"on {computer.name}, exit code {code} from: {part.strip()}\n{printed[-1500:]}")
+                output += printed
+        return output

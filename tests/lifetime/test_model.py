@@ -1,0 +1,83 @@
+"""The lifetime run's model reports each kind of violation, and accepts what the guarantees allow."""
+
+import pytest
+
+from tests.lifetime.contents import Content
+from tests.lifetime.model import Message, Observed, QueueModel
+from tests.lifetime.violation import Violation
+
+EMPTY, BYTE = Content("", {}), Content(b"\0", {})
+SENT_S, EXPIRES_S = 1000, 5000
+
+
+def message(content=EMPTY, due_s=SENT_S, **fields):
+    return Message(content, SENT_S, due_s, EXPIRES_S, **fields)
+
+
+def model_of(*messages, is_fifo=False):
+    model = QueueModel("q", EXPIRES_S - SENT_S, is_fifo)
+    for number, each in enumerate(messages, 1):
+        model.sent(number, each)
+    return model
+
+
+def test_model_reports_a_lost_message_unless_it_has_expired():
+    with pytest.raises(Violation, match="lost: message 2"):
+        model_of(message(), message()).audit([Observed(1, EMPTY)], EXPIRES_S - 10)
+    model = model_of(message(), message())
+    model.audit([Observed(1, EMPTY)], EXPIRES_S)
+    assert list(model.messages) == [1]
+
+
+def test_model_reports_a_publish_that_never_arrived_unless_its_outcome_was_unknown():
+    model = model_of()
+    model.arriving.append(message(is_uncertain=True))
+    model.audit([], SENT_S)
+    model.arriving.append(message())
+    with pytest.raises(Violation, match="never arrived"):
+        model.audit([], SENT_S)
+
+
+def test_model_counts_equal_contents():
+    model = model_of()
+    model.arriving += [message(), message(is_uncertain=True)]
+    model.audit([Observed(1, EMPTY), Observed(2, EMPTY)], SENT_S)
+    with pytest.raises(Violation, match="doubled: message 3"):
+        model.audit([Observed(number, EMPTY) for number in (1, 2, 3)], SENT_S)
+
+
+def test_model_reports_a_delivery_after_the_ack():
+    model = model_of(message())
+    del model.messages[1]
+    with pytest.raises(Violation, match="doubled: message 1"):
+        model.delivered(Observed(1, EMPTY), 0, SENT_S)
+
+
+@pytest.mark.parametrize("content", [BYTE, Content(b"", {}), Content("", {"a": ""})])
+def test_model_reports_an_altered_content(content):
+    with pytest.raises(Violation, match="altered"):
+        model_of(message()).audit([Observed(1, content)], SENT_S)
+
+
+def test_model_reports_a_delivery_before_the_delay_or_the_lease_has_ended():
+    model = model_of(message(due_s=2000))
+    with pytest.raises(Violation, match="before it was due"):
+        model.delivered(Observed(1, EMPTY), 3000, 1990)
+    model.delivered(Observed(1, EMPTY), 3000, 2000)
+    with pytest.raises(Violation, match="before its lease ended"):
+        model.delivered(Observed(1, EMPTY), 4000, 2990)
+    with pytest.raises(Violation, match="ended before its time"):
+        model.stale(1, 2990)
+    model.delivered(Observed(1, EMPTY), 4000, 3000)
+
+
+def test_model_reports_overtaking_only_within_a_fifo_group():
+    model = model_of(message(group="a"), message(group="b"), message(group="a"), is_fifo=True)
+    model.delivered(Observed(2, EMPTY), 0, SENT_S)
+    with pytest.raises(Violation, match="3 came before 1"):
+        model.delivered(Observed(3, EMPTY), 0, SENT_S)
+
+
+def test_model_reports_a_reused_id():
+    with pytest.raises(Violation, match="id reused"):
+        model_of(message()).sent(1, message())
