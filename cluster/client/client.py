@@ -346,10 +346,10 @@ class ClusterClient(ControlClient):
             self._fail(call, refusal.detail)
         elif call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
             self._fail(call, REFUSED_WHEN_RESENT)
-            return
-        if refusal.code == STORE_FULL:
-            refusal = replace(refusal, detail=describe_shortage(self.reports_by_node().values()))
-        self._complete(call, Reply(refusal, memoryview(b"")))
+        else:
+            if refusal.code == STORE_FULL:
+                refusal = replace(refusal, detail=describe_shortage(self.reports_by_node().values()))
+            self._complete(call, Reply(refusal, memoryview(b"")))
 
     def _complete(self, call: _Call, reply: Reply) -> None:
         """Pass a reply to the requests that are waiting for it."""
