@@ -193,10 +193,17 @@ class Watch:
         """Handle a snapshot that replaced the checkpoint at `checkpoint_index`, leaving the given log."""
 
 
+class NoSalvage:
+    """The faults always leave an intact copy of every entry, so no repaired entry has a damaged message."""
+
+    def damaged_messages(self, index: int) -> set[int]:
+        return set()
+
+
 class DiskStore(MemoryStore):
     """The store of a running process on a `Disk`. `digest` is equal for equal states."""
 
-    damage, is_stateless, compaction_failure = None, False, ""
+    damage, is_stateless, compaction_failure, salvage = None, False, "", NoSalvage()
 
     def __init__(self, disk: Disk, process: Process, watch: Watch) -> None:
         self._disk, self._process, self._watch = disk, process, watch
@@ -304,6 +311,16 @@ class DiskStore(MemoryStore):
         if index in self._disk.flipped or index not in self._log.values or self.fingerprint(index) != hole.fingerprint:
             return None
         return Patch(index, hole.fingerprint, [(0, self._entry(index)[1])])
+
+    def read_damaged_copy(self, hole: DamagedEntry) -> Patch | None:
+        index, own = hole.entry, self.damaged_entry(hole.entry)
+        is_fine_here = index <= self.checkpoint_index and (not own.ranges or self.read_patch(own) is not None)
+        return None if is_fine_here else Patch(index, hole.fingerprint, [])
+
+    def salvaged_patch(self, hole: DamagedEntry, copies: list[Patch]) -> Patch | None:
+        if hole.entry <= self.checkpoint_index and hole == self.damaged_entry(hole.entry):
+            raise AssertionError(f"{self.name} salvages entry {hole.entry}, although an intact copy exists")
+        return None
 
     def apply_patches(self, patches: list[Patch]) -> list[int]:
         mended = []
