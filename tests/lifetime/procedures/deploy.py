@@ -18,7 +18,7 @@ SHOW_CLUSTER = commands(PAGE, "4. Create the admin key", "export")
 
 SETTINGS = {
     "store_bytes_max": 256 * MIB,  # which makes log files of 2 MiB
-    "room_reserve_bytes": 16 * MIB,  # every release knows this name
+    "room_reserve_bytes": 32 * MIB,  # every release knows this name
     "scrub_interval_ms": 10_000,
 }
 EXAMPLE_NODES = "n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"

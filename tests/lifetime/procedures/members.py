@@ -110,7 +110,8 @@ async def remove_node(life: Life) -> None:
 async def replace_disks(life: Life) -> None:
     """Replace one node's disk after another, each as soon as the previous node is ready."""
     site = life.site
-    for machine in site.shuffled():
+    await may_stop(site, (machines := site.shuffled())[0])
+    for machine in machines:
         await site.stop(machine)
         machine.replace_disk()
         await site.start(machine)
@@ -136,5 +137,6 @@ async def change_addresses(life: Life) -> None:
         )
     site.update_peers()
     await site.start(*moved)
+    await site.ready(*moved if len(moved) > 1 else ())
     for machine in moved:
         await site.run(MOVE, {"n2": machine.name, "10.0.1.2:7800": machine.raft})

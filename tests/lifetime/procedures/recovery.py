@@ -90,8 +90,8 @@ async def fill_disks(life: Life) -> None:
     site = life.site
     site.are_disks_full = True
     for machine in site.members:
-        machine.disk.fill(leave_bytes=8 * MIB)
-    await doctor_reports(site, site.members[0], r"disk|free space")
+        machine.disk.fill(leave_bytes=4 * MIB)
+    await doctor_reports(site, site.members[0], r"critical: .*the disk is full")
     for machine in site.members:
         machine.disk.empty()
     await life.traffic.progress()
