@@ -209,6 +209,9 @@ class Scrub:
     def _start_digest(self, now_s: float) -> None:
         assert self._marker is not None
         self._marked_s = now_s
+        if self._digesting is not None and self._digested_marker[1] != self._marker.pass_ms:
+            self._digesting.close()  # the leader starts a pass without waiting for the last digests of the previous one
+            self._digesting = None
         if self._digesting is None:
             self._digesting = self._store.start_digest(Span(self._marker.start, SPAN_RECORDS), self._pace)
             self._digested_marker = (self._marker_index, self._marker.pass_ms)

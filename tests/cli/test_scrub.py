@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -96,3 +97,28 @@ def test_scrub_waits_for_each_shard_by_its_own_clock_and_names_the_shard(
         "trimaran: shard 1: n2 is damaged: a bad page",
         "trimaran: shard 2 was not verified: no leader is known",
     ]
+
+
+@pytest.mark.parametrize(
+    ("cause", "requests"), [("follower missed the pass", 2), ("leader changed", 2), ("pass takes long", 1)]
+)
+def test_scrub_repeats_a_request_that_a_replica_may_have_missed(
+    monkeypatch: pytest.MonkeyPatch, cause: str, requests: int
+) -> None:
+    calls: list[str] = []
+
+    def request(client: object, method: str, path: str) -> dict[str, Any]:
+        calls.append(method)
+        posts = calls.count("POST")
+        assert len(calls) < 100, "the command waits for a pass that never comes"
+        if method == "POST":
+            return {"asked_ms": posts * REQUESTED_MS}
+        has_finished = posts == requests and len(calls) > 10 * (requests == 1)
+        first_ms = REQUESTED_MS * (has_finished or (posts > 0 and cause == "follower missed the pass"))
+        shard = {"leader": "n1", "term": 1 + (posts > 0 and cause == "leader changed")}
+        return {"nodes": [node("n1", first_ms), node("n2", REQUESTED_MS * has_finished)], "shards": [shard]}
+
+    monkeypatch.setattr(cli_scrub.Client, "request", request)
+    monkeypatch.setattr(cli_scrub, "time", SimpleNamespace(monotonic=lambda: 5.0 * len(calls), sleep=lambda _: None))
+    assert run(["scrub"]) == 0
+    assert calls.count("POST") == requests

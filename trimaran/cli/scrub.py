@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
+from math import inf
 from typing import Annotated, Any
 
 from cyclopts import Parameter
@@ -25,6 +27,8 @@ from trimaran.cluster.raft.names import node_of
 POLL_S = 0.2
 PROGRESS_S = 2.0
 """Interval between progress lines."""
+REPEAT_S = 10.0
+"""Minimum time before the request is repeated for a replica that may have missed the pass."""
 
 _Replicas = dict[tuple[int, str], dict[str, Any]]
 """The status of each replica, by shard and node."""
@@ -48,7 +52,7 @@ def scrub(
     Exit code 1: damage is not repaired yet, or a node or a shard is unreachable.
     """
     client = Client(url)
-    before = _replicas(client.request("GET", "/v1/cluster"))
+    before = client.request("GET", "/v1/cluster")
     started = client.request("POST", "/v1/cluster/scrub")
     requested_ms = {0: started["asked_ms"]} | {each["shard"]: each["asked_ms"] for each in started.get("shards", ())}
     response = _wait(client, requested_ms, before, timeout_s)
@@ -99,25 +103,43 @@ def _has_finished(replica: dict[str, Any], requested_ms: int, before: dict[str, 
     return bool(scrub["began_ms"] >= requested_ms or scrub["damages"] > (before.get("scrub") or {}).get("damages", 0))
 
 
-def _wait(client: Client, requested_ms: dict[int, int], before: _Replicas, timeout_s: int) -> dict[str, Any]:
-    """Poll until every reachable replica of the shards in `requested_ms` has finished."""
+def _terms(cluster: dict[str, Any]) -> list[int | None]:
+    return [shard.get("term") for shard in cluster.get("shards", ())]
+
+
+def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], timeout_s: int) -> dict[str, Any]:
+    """Poll until every reachable replica of the shards in `requested_ms` has finished. `first` precedes the request.
+
+    A new leader does not know of the request, and a replica that restarts or installs a snapshot may miss the pass. The
+    request is then repeated. That makes slow replicas start over, so the interval doubles.
+    """
     begun_s = reported_s = time.monotonic()
+    before, terms, repeat_s = _replicas(first), _terms(first), inf
     while True:
         response: dict[str, Any] = client.request("GET", "/v1/cluster")
-        waiting = [
-            f"{name} (shard {shard})" if shard else name
+        progress = {
+            (shard, name): _has_finished(replica, requested_ms[shard], before.get((shard, name), {}))
             for (shard, name), replica in _replicas(response).items()
             if replica["reachable"]
             and shard in requested_ms
             and (not shard or (shard, name) in before)  # a replica that a move has added since has missed the request
-            and not _has_finished(replica, requested_ms[shard], before.get((shard, name), {}))
-        ]
-        if not waiting:
+        }
+        behind = [key for key, has_finished in progress.items() if not has_finished]
+        if not behind:
             return response
+        waiting = ", ".join(f"{name} (shard {shard})" if shard else name for shard, name in behind)
         now_s = time.monotonic()
         if now_s - begun_s > timeout_s:
-            raise CommandError(f"{', '.join(waiting)} did not finish within {timeout_s} s")
+            raise CommandError(f"{waiting} did not finish within {timeout_s} s")
+        finished_shards = {shard for (shard, _), has_finished in progress.items() if has_finished}
+        if now_s >= repeat_s:
+            repeat_s = inf
+            with suppress(CommandError):  # there is no leader yet
+                client.request("POST", "/v1/cluster/scrub")
+                terms = _terms(response)
+        elif _terms(response) != terms or any(shard in finished_shards for shard, _ in behind):
+            repeat_s = min(repeat_s, now_s + max(REPEAT_S, now_s - begun_s))
         if now_s - reported_s > PROGRESS_S:
             reported_s = now_s
-            print_stderr(f"verifying {', '.join(waiting)}, for {now_s - begun_s:.0f} s")
+            print_stderr(f"verifying {waiting}, for {now_s - begun_s:.0f} s")
         time.sleep(POLL_S)

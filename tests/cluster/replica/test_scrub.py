@@ -13,9 +13,11 @@ from trimaran.cluster.raft.journal import MARK_KIND
 from trimaran.cluster.raft.messages import Digest, SnapshotRejected
 from trimaran.cluster.replica import scrub
 from trimaran.cluster.replica.scrub import Scrub, ScrubCounters, ScrubSettings
+from trimaran.storage.base.background import Pace
+from trimaran.storage.base.digests import Span
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.formats import FORMAT_MAX
-from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.database.memory_store import MemoryRead, MemoryStore
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send
@@ -303,3 +305,35 @@ def test_log_verification_does_not_count_as_a_scrub_pass() -> None:
     cluster.replicas[cluster.leader].scrub.request_pass()
     cluster.run(3.0)
     assert passes(cluster) == {1}
+
+
+def test_scrub_pass_is_not_missed_by_a_follower_that_reads_a_span_of_the_previous_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A restarted leader repeats the last span, and starts a requested pass without waiting for the followers."""
+    monkeypatch.setattr(scrub, "SPAN_RECORDS", 1000)
+    cluster = filled(ScrubSettings(interval_ms=0))
+    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.run(1.0)
+    for name in cluster.names:
+        cluster.crash(name)
+    slow_reads = {}
+    for name, store in cluster.stores.items():
+
+        def start_slowly(span: Span, pace: Pace, name: str = name, store: MemoryStore = store) -> MemoryRead:
+            read = MemoryStore.start_digest(store, span, pace)
+            if name != cluster.leader and name not in slow_reads:
+                slow_reads[name], read.ready = read, False
+            return read
+
+        monkeypatch.setattr(store, "start_digest", start_slowly)
+    cluster.start()
+    cluster.run(3.0)
+    assert len(slow_reads) == 2
+    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.run(0.5)
+    for read in slow_reads.values():
+        read.ready = True
+    cluster.run(0.5)
+    requested_ms = cluster.replicas[cluster.leader].scrub.counters.began_ms
+    assert [replica.scrub.counters.began_ms for replica in cluster.replicas.values()] == [requested_ms] * 3
