@@ -25,7 +25,9 @@ def depends_on_time(operation: Operation) -> bool:
     if type(operation) is Ack:
         return bool(operation.notes)  # notes are kept for a limited time
     if type(operation) is PutQueue:  # an operator must be able to raise the retention before the jump
-        return bool(operation.settings.delete_unused_after_ms)
+        unused_ms, before = operation.settings.delete_unused_after_ms, operation.instead_of
+        before_ms = None if before is None else before.delete_unused_after_ms
+        return bool(unused_ms and not (before_ms and before_ms <= unused_ms))  # only a new or shorter period does harm
     return not isinstance(operation, AccessKeyOperation | QuotaOperation | BackupOperation | ShardOperation)
 
 

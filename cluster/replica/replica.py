@@ -503,7 +503,8 @@ class Replica:
 
     def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
         """Record the clocks and the disk state that a follower reported."""
-        self.clock.record_wall_clock(node, wall_ms)
+        if node in self.engine.membership.voters:  # the copy of a split may share its machine with a voter
+            self.clock.record_wall_clock(node, wall_ms)
         if self.engine.confirmed_since() == -inf or not self.clock.anchored:
             # Entries get timestamps only after a majority has responded, so the clock first catches up with theirs.
             self.clock.catch_up(clock_ms)

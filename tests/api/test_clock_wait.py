@@ -20,7 +20,7 @@ from trimaran.testing.node import Node
 
 @pytest.fixture
 async def node():
-    """A gateway with a real replica, which reads this process's wall clock."""
+    """A gateway with a real replica, whose wall clock `step_wall_clock` can set."""
     embedded = Node()
     url = await embedded.start()
     async with ClientSession(url) as http:
@@ -28,15 +28,33 @@ async def node():
     await embedded.stop()
 
 
-def step_wall_clock(monkeypatch: pytest.MonkeyPatch, days: int) -> None:
+def step_wall_clock(node: Gateway, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
+    replica = node.client._replica
+    real_ms = replica._wall_ms
+    monkeypatch.setattr(replica, "_wall_ms", lambda: real_ms() + days * DAY_MS)
+
+
+@pytest.mark.parametrize("days", [1, 3650])
+async def test_in_memory_cluster_keeps_serving_when_a_test_fakes_the_date(node, monkeypatch, days):
+    await filled(node)
     real_ns = time.time_ns
     monkeypatch.setattr(time, "time_ns", lambda: real_ns() + days * DAY_MS * 1_000_000)
+    assert (await ask(node, "POST", "/v1/queues/q/messages", {"body": "c"})).status == 201
+
+
+@pytest.mark.parametrize("settings", [{}, {"delete_unused_after_ms": 10 * DAY_MS}])
+async def test_clock_wait_accepts_the_command_that_raises_the_retention(node, capsys, monkeypatch, settings):
+    await filled(node, **settings)
+    step_wall_clock(node, monkeypatch, 5)
+    await cli(node, capsys, "queues", "set", "q", f"retention_ms={30 * DAY_MS}")
+    assert "clock-unconfirmed" in await problem_codes(node)
+    assert (await ask(node, "GET", "/v1/queues/q"))["settings"]["retention_ms"] == 30 * DAY_MS
 
 
 async def test_clock_wait_is_a_retryable_error_and_a_problem_until_the_clock_is_corrected(node, capsys, monkeypatch):
     await filled(node)
     with monkeypatch.context() as stepped:
-        step_wall_clock(stepped, 5)
+        step_wall_clock(node, stepped, 5)
         for path, body in (("messages", {"body": "c"}), ("receive", {})):
             refused = await ask(node, "POST", f"/v1/queues/q/{path}", body)
             assert (refused.status, refused["outcome"]) == (503, "not_done")
@@ -53,7 +71,7 @@ async def test_clock_that_cluster_time_does_not_follow_is_a_problem(node, monkey
     await filled(node)
     monkeypatch.setattr(clock, "STABLE_S", 0.0)
     monkeypatch.setattr(clock, "STARTUP_S", 0.0)
-    step_wall_clock(monkeypatch, days)
+    step_wall_clock(node, monkeypatch, days)
     assert (await ask(node, "POST", "/v1/queues/q/messages", {"body": "c"})).status == 201
     assert "clock-mismatch" in await problem_codes(node)
 

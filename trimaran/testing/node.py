@@ -56,6 +56,8 @@ class _Shard(ShardRouter):
     def __init__(self) -> None:
         super().__init__(NAME, "")
         self._clock_offset_s = 0.0
+        # The replica must not see a test fake the date: it would refuse requests until the new date is stable.
+        epoch_s = time.time() - self._now_s()
         self._audit, self._key_usage, self._store = AuditLog(None), KeyUsage(None), MemoryStore()
         self._replica = Replica(
             NAME,
@@ -64,7 +66,7 @@ class _Shard(ShardRouter):
             post=lambda node, message: None,
             answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
             monotonic=self._now_s,
-            wall_ms=lambda: time.time_ns() // 1_000_000 + round(1000 * self._clock_offset_s),
+            wall_ms=lambda: int(1000 * (epoch_s + self._now_s())),
             rng=random.Random(0),
             tuning=Tuning(),
             disk_reserve_bytes=0,

@@ -13,7 +13,7 @@ from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
+from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo, QueuePut
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
@@ -208,6 +208,22 @@ def test_clock_wait_lets_an_operator_raise_the_retention() -> None:
     assert counts(cluster, "old") == (1, 0)
 
 
+@pytest.mark.parametrize(
+    ("before_ms", "after_ms", "is_accepted"),
+    [(DAY_MS, DAY_MS, True), (DAY_MS, 2 * DAY_MS, True), (DAY_MS, HOUR_MS, False), (None, DAY_MS, False)],
+)
+def test_clock_wait_lets_an_operator_change_a_queue_unless_it_is_then_deleted_sooner(
+    before_ms: int | None, after_ms: int, is_accepted: bool
+) -> None:
+    cluster = with_old_message("a")
+    before = QueueSettings(retention_ms=4 * DAY_MS, **({"delete_unused_after_ms": before_ms} if before_ms else {}))
+    cluster.do(PutQueue("old", before))
+    restart(cluster, after_ms=5 * DAY_MS)
+    after = QueueSettings(retention_ms=6 * DAY_MS, delete_unused_after_ms=after_ms)
+    outcome = cluster.do(PutQueue("old", after, instead_of=before))
+    assert isinstance(outcome, QueuePut) if is_accepted else is_refused_for_clock(outcome)
+
+
 def test_clock_wait_postpones_the_automatic_end_of_an_upgrade() -> None:
     cluster = MemoryCluster()
     cluster.level_max = dict.fromkeys(cluster.names, LEVEL_MIN)
@@ -285,6 +301,21 @@ def test_clock_wait_is_not_caused_by_one_clock_or_a_small_step(who: str, step_ms
     cluster.run(STABLE_S + 1)
     assert mismatch(cluster) is None
     assert counts(cluster, "old") == counts(cluster, "new") == (1, 0)
+
+
+def test_wrong_clock_is_not_counted_again_for_a_copy_on_the_same_machine() -> None:
+    """The copy of a split follows the leader as a learner, and responds sooner than the voters on other machines."""
+    cluster = with_old_message()
+    name = cluster.leader
+    leader, cluster.synchronized = cluster.replicas[name], {name}
+    before_ms = leader.clock.now_ms()
+    shift(cluster, 5 * DAY_MS, name)
+    leader.tick()
+    leader.on_follower_status(f"{name}.1.7", leader.wall_ms(), before_ms, True)
+    leader.tick()
+    cluster.run(1.0)
+    assert leader.clock.now_ms() - before_ms == pytest.approx(1000, abs=100)
+    assert counts(cluster, "old") == (1, 0)
 
 
 @pytest.mark.parametrize("step_ms", [365 * DAY_MS, -2 * FAR_MS])
