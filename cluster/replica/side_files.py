@@ -4,6 +4,7 @@
   store is repaired or moved aside.
 * `members.json` is the current membership, for finding the peers when the store cannot be read. The configuration is
   not enough: it may be outdated, and on a node that joined later it yields a cluster id that the members would reject.
+  In a data replica's directory it is `null` until the first membership is recorded, so that its loss can be noticed.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from trimaran.storage.base.private_files import write_atomically
 
 _DAMAGE_FILE = "ailing.json"
 _MEMBERS_FILE = "members.json"
+_NO_MEMBERS = b"null"
 
 
 class DamageRecord(msgspec.Struct, frozen=True):
@@ -59,8 +61,8 @@ def remove_damage_record(directory: Path) -> None:
 
 
 def remove_side_files(directory: Path) -> None:
-    """Remove both files, because the store is about to belong to another shard."""
-    (directory / _MEMBERS_FILE).unlink(missing_ok=True)
+    """Discard both records, because the store is about to be replaced by an empty one of another shard."""
+    write_no_members(directory)
     remove_damage_record(directory)
 
 
@@ -75,3 +77,14 @@ def read_members(directory: Path) -> Membership | None:
 def write_members(directory: Path, membership: Membership) -> None:
     """Persist the membership, so that the peers are known even if the store fails to open. Raises `OSError`."""
     write_atomically(directory / _MEMBERS_FILE, msgspec.json.encode(membership))
+
+
+def write_no_members(directory: Path) -> None:
+    """Record that the store in `directory` is new, and has not had a membership yet. Raises `OSError`."""
+    write_atomically(directory / _MEMBERS_FILE, _NO_MEMBERS)
+
+
+def has_never_had_members(directory: Path) -> bool:
+    """Whether no membership was recorded after `write_no_members`. Raises `OSError`."""
+    path = directory / _MEMBERS_FILE
+    return path.exists() and path.read_bytes() == _NO_MEMBERS

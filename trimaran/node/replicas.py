@@ -15,10 +15,11 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.layout import FILE, Layout, directory_of, read_layout, socket_name, stored_replicas
 from trimaran.cluster.replica.outdated_layout import predates_founding, reason_to_keep
-from trimaran.cluster.replica.side_files import read_members
+from trimaran.cluster.replica.side_files import has_never_had_members, read_members, write_no_members
 from trimaran.cluster.runtime.process import worker
 from trimaran.cluster.runtime.supervisor import Child
 from trimaran.cluster.shard_config import ShardConfig
+from trimaran.storage.base.disk import STORE
 
 _log = structlog.get_logger()
 
@@ -45,9 +46,16 @@ class DataReplicas:
             # A node that is catching up may have the map before the membership that added it.
             if node in layout.nodes:
                 self._file_id, self._layout = (found.st_ino, found.st_mtime_ns), layout
+                self._create_directories()
                 self._wanted = [self._child(name) for name in layout.replicas_on(node) if self._may_start(name)]
                 self._retired = [name for name in stored_replicas(self._data, node) if layout.is_retired(name)]
         return self._wanted
+
+    def _create_directories(self) -> None:
+        for name in self._layout.replicas_on(self._template.node):
+            with suppress(OSError):  # the replica reports a failed disk
+                if not (directory := directory_of(self._data, name)).exists():
+                    write_no_members(directory)
 
     def _recorded(self, name: str) -> Membership | None:
         """Return the membership that a replica has recorded. Raises `OSError`."""
@@ -61,8 +69,12 @@ class DataReplicas:
         return True
 
     def _reason_to_keep(self, name: str) -> str | None:
+        directory = directory_of(self._data, name)
         try:
-            return reason_to_keep(self._layout, name, self._recorded(name))
+            recorded = self._recorded(name)
+            if recorded is None and (directory / STORE).exists() and not has_never_had_members(directory):
+                return "its members.json is missing or damaged"
+            return reason_to_keep(self._layout, name, recorded)
         except OSError as error:
             return f"its membership cannot be read: {error.strerror}"
 
@@ -95,5 +107,6 @@ class DataReplicas:
             )
             return
         _log.info("deleting a retired replica", replica=name, directory=str(directory))
-        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+        for path in (directory / STORE, directory):  # an interruption must not leave a store without its membership
+            await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
         (self._data / "shard-0" / socket_name(name)).unlink(missing_ok=True)

@@ -16,13 +16,13 @@ from trimaran.cluster.replica.assignment import Assignment
 from trimaran.cluster.replica.founding import is_copy, prepare_store
 from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.layout import Layout, directory_of, write_layout
-from trimaran.cluster.replica.side_files import write_members
+from trimaran.cluster.replica.side_files import remove_side_files, write_members
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.cluster.shards import tasks
 from trimaran.node.config import load
 from trimaran.node.replicas import DataReplicas
 from trimaran.node.serve import _shard_config
-from trimaran.storage.base.disk import UnusableError
+from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.records.shards import DataShard, Founding, ShardMap, Task
 
@@ -163,3 +163,43 @@ async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: 
     replicas.wanted()
     await replicas.clean_up(())
     assert directory.exists()
+
+
+async def is_kept_once_retired(replicas: DataReplicas, data: Path) -> bool:
+    place(data, tasks.finished(CANCELLED))
+    assert replicas.wanted() == []
+    await replicas.clean_up(())
+    return directory_of(data, NAME).exists()
+
+
+@pytest.mark.parametrize("content", [None, b"", b"\0" * 64, b'{"cluster": "clu', b"[]"])
+async def test_retired_replica_is_kept_if_its_membership_is_missing_or_damaged(
+    config: ShardConfig, tmp_path: Path, content: bytes | None
+) -> None:
+    replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
+    (directory / STORE).mkdir()
+    if content is not None:
+        (directory / "members.json").write_bytes(content)
+    place(tmp_path, DECIDED)
+    assert len(replicas.wanted()) == 1
+    assert await is_kept_once_retired(replicas, tmp_path)
+
+
+@pytest.mark.parametrize("history", ["new", "served", "emptied"])
+async def test_retired_replica_that_never_recorded_a_membership_is_deleted(
+    config: ShardConfig, tmp_path: Path, history: str
+) -> None:
+    replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
+    directory.rmdir()
+    place(tmp_path, COPYING)
+    assert len(replicas.wanted()) == 1
+    (directory / STORE).mkdir(parents=True)
+    if history != "new":
+        write_members(directory, OWN)
+    if history == "emptied":
+        remove_side_files(directory)
+    assert await is_kept_once_retired(replicas, tmp_path) == (history == "served")
+
+
+async def test_retired_directory_without_a_store_is_deleted(config: ShardConfig, tmp_path: Path) -> None:
+    assert not await is_kept_once_retired(DataReplicas(tmp_path, config), tmp_path)
