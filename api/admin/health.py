@@ -31,8 +31,9 @@ from trimaran.cluster.client.status import NodeStatus, Status
 IDENTIFY_TIMEOUT_S = 0.5
 """How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
 HIDDEN_WARNING = "Details need an access key: use GET /v1/cluster."
-PURPOSES = ("all", "traffic", "send", "rollout", "startup")
+PURPOSES = ("all", "send", "rollout", "startup")
 STARTUP = web.AppKey("startup_gate", StartupGate)
+_ENABLED = ("", "1", "true")
 
 
 class HealthOut(msgspec.Struct):
@@ -55,7 +56,7 @@ async def get_readiness(request: web.Request) -> web.Response:
     """Check that this node is ready to serve.
 
     A node is ready if it knows a leader, has caught up, has the cluster's seal key, has the data of all its replicas,
-    and is not stopping. ?for=traffic ignores the replicas of data shards, because any node can forward requests.
+    and is not stopping. ?traffic=1 ignores the replicas of data shards, because any node can forward requests.
     ?for=send is like that, but needs free disk space. With ?for=rollout the node's data shards must have leaders too.
     ?for=startup is like that until it has passed once. ?verbose=1 adds the cluster's problems, except those of queues.
     The check needs no access key, so callers on other machines see only the problem codes.
@@ -65,13 +66,15 @@ async def get_readiness(request: web.Request) -> web.Response:
     troubles = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_troubles(request)
     if purpose == "send" and shard.shortage is not None:
         troubles.append(f"shard 0: {shard.shortage}")
+    # This is not a purpose, because earlier releases reject an unknown one, and one balancer checks both releases.
+    is_for_traffic = purpose == "send" or (purpose == "all" and request.query.get("traffic") in _ENABLED)
     # Until shard 0 has caught up, the node may not know all its replicas.
-    if purpose == "rollout" or (purpose not in ("traffic", "send") and not troubles):
+    if purpose == "rollout" or not (is_for_traffic or troubles):
         troubles += _replica_troubles(request, status.node, purpose)
     if request.config_dict[DRAIN].begun.is_set():
         troubles.append("this node is stopping")
     health = HealthOut("not ready" if troubles else "ready")
-    if request.query.get("verbose") in ("", "1", "true"):
+    if request.query.get("verbose") in _ENABLED:
         health.troubles = troubles
         found = sort_by_severity(request.config_dict[CLIENT].problems())
         health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
@@ -145,10 +148,11 @@ async def get_root(request: web.Request) -> web.Response:
 
 _PARAMETERS = [
     in_query("verbose", {"type": "string"}, "1 adds the reasons and the cluster's problems."),
+    in_query("traffic", {"type": "string"}, "1 ignores the node's replicas of data shards. Use it in load balancers."),
     in_query(
         "for",
         {"enum": list(PURPOSES)},
-        "traffic: ignore the node's replicas of data shards. send: the same, but require disk space for more messages. "
+        "send: ignore the node's replicas of data shards, but require disk space for more messages. "
         "rollout: also require leaders for those replicas. startup: require those until they have been ready once.",
     ),
 ]

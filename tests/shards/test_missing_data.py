@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from math import inf
 
@@ -9,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.api.validated_requests import ask
+from tests.manual.pages import ROOT
 from tests.shards.offline import MAP, REPLICAS, STEPS, sharded_gateway
 from tests.shards.test_operation import SPLIT, Sharded, problems, readiness, scrape
 from trimaran.api.admin.metrics import routes
@@ -40,8 +42,9 @@ def restart(sharded: Sharded) -> None:
 
 
 async def passed(sharded: Sharded) -> set[str]:
-    """Return the purposes for which /readyz is 200."""
-    return {each for each in ("all", "traffic", "send", "rollout", "startup") if not await readiness(sharded[0], each)}
+    """Return the checks for which /readyz is 200."""
+    queries = {each: each for each in ("all", "send", "rollout", "startup")} | {"traffic": "all&traffic=1"}
+    return {name for name, query in queries.items() if not await readiness(sharded[0], query)}
 
 
 def starts_within_an_hour(sharded: Sharded) -> bool:
@@ -75,6 +78,13 @@ async def test_no_signal_shows_a_node_as_ready_while_a_replica_lacks_data(sharde
     router.report(OWN, store_state="intact")
     assert len(await passed(sharded)) == 5
     assert ServiceState(router).read().is_started
+
+
+async def test_haproxy_check_ignores_data_replicas_and_is_valid_for_earlier_releases(sharded: Sharded) -> None:
+    (path,) = re.findall(r"httpchk GET (\S+)", (ROOT / "deploy/haproxy/haproxy.cfg").read_text())
+    sharded[1].report(OWN, **EMPTY)
+    assert (await ask(sharded[0], "GET", path)).status == 200
+    assert "for=" not in path, "release 0.2.0 ignores unknown parameters, but answers 400 to an unknown purpose"
 
 
 async def test_node_is_not_ready_before_its_gateway_has_read_the_map(sharded: Sharded) -> None:
