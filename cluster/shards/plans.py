@@ -25,6 +25,8 @@ from trimaran.storage.roles import matcher, matches
 from trimaran.storage.work.usage import is_for_key
 
 CANCELLED = "An operator cancelled the change."
+BALANCE_WAIT_S = 10.0
+"""How long a balance waits for a node's response. It needs every node, and one that was just added may be busy."""
 LINKS_NOTE = (
     "Names in different shards cannot be used together, and shards cannot be joined again. Names stay together if a "
     "setting links them, or if a transaction has used them together since the cluster reached level 8."
@@ -65,7 +67,8 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
     """Plan how to reach a goal, and change nothing. Raises `ChangeError` and `ClusterError`."""
     shard_map = await _idle_map(router)
     members = [node.name for node in router.status().nodes]
-    resources = await _node_resources(router, set(members) - {goal.leaving, *shard_map.drained})
+    wait_s = BALANCE_WAIT_S if goal.kind == "balance" else 2 * REDIAL_S[1]
+    resources = await _node_resources(router, set(members) - {goal.leaving, *shard_map.drained}, wait_s)
     drained = (goal.leaving,) if goal.kind == "drain" else ()
     usable = [node for node in members if node not in (*shard_map.drained, *drained)]
     # Replicas can be moved while another shard is down, so that a second failure does not block the repair.
@@ -112,9 +115,9 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
     return Plan(shard_map.version, effects, drained, notes)
 
 
-async def _node_resources(router: ShardRouter, expected: Set[str]) -> dict[str, ResourcesResponse]:
+async def _node_resources(router: ShardRouter, expected: Set[str], wait_s: float) -> dict[str, ResourcesResponse]:
     """Return the resources of the nodes that respond. One that has just started may not have been dialled yet."""
-    deadline_s = time.monotonic() + 2 * REDIAL_S[1]
+    deadline_s = time.monotonic() + wait_s
     while True:
         resources = await router.resources(timeout_ms=TIMEOUT_MS)
         if resources.keys() >= expected or time.monotonic() >= deadline_s:

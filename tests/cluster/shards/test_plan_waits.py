@@ -1,17 +1,54 @@
 """A plan that is made just after a node was added waits for that node."""
 
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import pytest
+
+from tests.shards.offline import MAP, NODES, OfflineRouter
+from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.shards import plans
+from trimaran.cluster.shards.errors import ChangeError
+
+
+@pytest.fixture
+async def router(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[OfflineRouter]:
+    """Each round of requests takes a second, and n4 responds from `router.connected_s` on."""
+    router, clock = OfflineRouter(), SimpleNamespace(now_s=0.0)
+    clock.monotonic = lambda: clock.now_s
+
+    async def resources(*, timeout_ms: int) -> dict[str, ResourcesResponse]:
+        clock.now_s += 1
+        nodes = [name for name in NODES if name != "n4" or clock.now_s >= router.connected_s]
+        return dict.fromkeys(nodes, SimpleNamespace(spare_bytes=1 << 40))
+
+    monkeypatch.setattr(router, "resources", resources)
+    monkeypatch.setattr(plans, "time", clock)
+    monkeypatch.setattr(plans, "_idle_map", AsyncMock(return_value=MAP))
+    monkeypatch.setattr(plans, "measure_families", AsyncMock(return_value=[]))
+    monkeypatch.setattr(plans, "check_plan", AsyncMock(side_effect=lambda _, __, planned: [0] * len(planned)))
+    yield router
+    await router.close()
 
 
 async def test_plan_waits_for_a_node_that_has_not_been_dialled_yet() -> None:
     router = SimpleNamespace(resources=AsyncMock(side_effect=[{"n1": 1}, {"n1": 1, "n2": 2}]))
-    assert await plans._node_resources(router, {"n1", "n2"}) == {"n1": 1, "n2": 2}
+    assert await plans._node_resources(router, {"n1", "n2"}, 60.0) == {"n1": 1, "n2": 2}
 
 
-async def test_plan_goes_on_without_a_node_that_stays_silent(monkeypatch) -> None:
-    monkeypatch.setattr(plans, "REDIAL_S", (0.0, 0.0))
+async def test_plan_goes_on_without_a_node_that_stays_silent() -> None:
     router = SimpleNamespace(resources=AsyncMock(side_effect=[{"n1": 1}]))
-    assert await plans._node_resources(router, {"n1", "n2"}) == {"n1": 1}
+    assert await plans._node_resources(router, {"n1", "n2"}, 0.0) == {"n1": 1}
+
+
+async def test_balance_waits_for_a_busy_new_node(router: OfflineRouter) -> None:
+    router.connected_s = 7.0
+    plan = await plans.make_plan(router, plans.Goal("balance"))
+    assert {node for each in plan.effects for node in each.task.nodes} == {"n4"}
+
+
+async def test_balance_names_a_node_that_is_down(router: OfflineRouter) -> None:
+    router.connected_s = 3600.0
+    with pytest.raises(ChangeError, match="n4 did not respond"):
+        await plans.make_plan(router, plans.Goal("balance"))
