@@ -57,7 +57,8 @@ def _missing_data(router: ShardRouter, shard: int, name: str) -> MissingData | N
     if outage is not None and is_confirmed and (others := [each for each in outage.holders if each != node_of(name)]):
         holders = ", ".join(others)
         trouble += f": keep the data of {holders}, which may be the last copy"
-        trouble += f", and use trimaran recover --shard {shard} on {holders}" * outage.is_majority_lost
+        if outage.is_majority_lost:
+            trouble += f", and use trimaran recover --shard {shard} on {holders}"
     return MissingData(f"shard {shard}: {trouble}", outage, is_confirmed)
 
 

@@ -14,6 +14,8 @@ from trimaran.cluster.network.wire import Report, StoreState
 from trimaran.cluster.replica.readiness import NO_LEADER
 
 _CANNOT_VOTE: tuple[StoreState, ...] = ("partial", "empty", "new", "unusable")
+_WITHOUT_DATA_IN_0_2_0 = ("this replica started empty", "this replica was reset", "is empty and is waiting")
+"""Parts of the `trouble` with which release 0.2.0, whose reports have no `store_state`, says that it cannot vote."""
 
 
 class Outage(NamedTuple):
@@ -36,7 +38,7 @@ class Outage(NamedTuple):
         reports: Mapping[str, Report],
         blank_nodes: Collection[str] = (),
     ) -> Outage:
-        """`reports` are by node. The `blank_nodes` have an empty data directory, so they run no data replicas."""
+        """`reports` are by node. The `blank_nodes` run no data replicas, because they are empty or were removed."""
         voters = [each for each in replicas if each.role == "voter"]
         current = {each.name: reports.get(each.name) for each in voters if each.reachable}
         states: dict[str, StoreState] = dict.fromkeys(blank_nodes, "empty")
@@ -44,7 +46,7 @@ class Outage(NamedTuple):
             if shard == 0:
                 states |= dict.fromkeys(report.blank_peers, "new")
                 states |= dict.fromkeys(report.initialized_peers if report.store_state == "new" else (), "intact")
-        states |= {name: (report and report.store_state) or "intact" for name, report in current.items()}
+        states |= {name: _store_state(report) for name, report in current.items()}
         return cls(
             shard,
             voters,
@@ -81,11 +83,12 @@ class Outage(NamedTuple):
     def cause(self) -> str:
         """The voters that are missing, and why. It is empty if all could vote."""
         without_data = [] if self._is_founding else self._in(*_CANNOT_VOTE)
-        parts = [
-            f"{_list(without_data)} {'has' if len(without_data) == 1 else 'have'} no usable data" * bool(without_data),
-            f"{_list(self.down)} {'is' if len(self.down) == 1 else 'are'} unreachable" * bool(self.down),
-        ]
-        return ", and ".join(filter(None, parts))
+        parts = []
+        if without_data:
+            parts.append(f"{_list(without_data)} {'has' if len(without_data) == 1 else 'have'} no usable data")
+        if self.down:
+            parts.append(f"{_list(self.down)} {'is' if len(self.down) == 1 else 'are'} unreachable")
+        return ", and ".join(parts)
 
     def remedy(self, running: Collection[str] = (), *, has_shards: bool = False) -> str:
         """Return the advice, in sentences. The nodes in `running` are up, even if their replicas are not."""
@@ -105,7 +108,8 @@ class Outage(NamedTuple):
         advice = "Start any stopped node, and check its log for the cause."
         if up := [name for name in self.down if name in running]:
             advice = f"Check the log of {_list(up)} for the process shard-{self.shard}, and its shard port."
-            advice += " Start the stopped nodes." * (len(up) < len(self.down))
+            if len(up) < len(self.down):
+                advice += " Start the stopped nodes."
         errors = (f" {each.name}: {each.trouble}." for each in self.voters if each.name in self.down and each.trouble)
         return advice + "".join(errors)
 
@@ -140,6 +144,14 @@ class Outage(NamedTuple):
             "A majority is connected and is electing a leader. If this persists, the elections time out: check the "
             "nodes for starved CPUs, slow disks and packet loss, or raise --election-min-ms and --election-max-ms."
         ]
+
+
+def _store_state(report: Report | None) -> StoreState:
+    if report is None:
+        return "intact"
+    if report.store_state is not None:
+        return report.store_state
+    return "partial" if any(text in (report.trouble or "") for text in _WITHOUT_DATA_IN_0_2_0) else "intact"
 
 
 def _list(names: Iterable[str]) -> str:

@@ -35,6 +35,7 @@ from trimaran.cluster.client.shard_problems import (
     ShardReports,
     find_change_notes,
     find_outage,
+    find_removed_replicas,
     find_shard_problems,
     settled_replicas,
 )
@@ -376,20 +377,30 @@ class ShardRouter(ClusterClient):
 
     def outage_of(self, shard: int) -> Outage:
         """Describe the voters of a shard that has no leader."""
-        return find_outage(self._read_status(), shard, self._shard_reports())
+        return find_outage(self._read_status(), shard, self._shard_reports(), self._removed_holders().get(shard, ()))
+
+    def _removed_holders(self) -> dict[int, list[str]]:
+        """Return, by shard, the removed nodes that the map still lists. Only a leader's members are current."""
+        if self.leader_report() is None or self.is_map_outdated:
+            return {}
+        members = {each.name for each in self._links.members}
+        holders = {shard: set(map(node_of, settled_replicas(self.shard_map, shard))) for shard in self.data_shards}
+        return {shard: sorted(nodes - members) for shard, nodes in holders.items() if nodes - members}
 
     def _leader_reports(self) -> dict[int, Report | None]:
         return {shard: self.client_of(shard).leader_report() for shard in (0, *self.data_shards)}
 
     def _find_problems(self, status: Status) -> list[Finding]:
-        found = [*super()._find_problems(status), *find_shard_problems(status, self.shard_map, self._shard_reports())]
+        found = super()._find_problems(status)
+        found += find_shard_problems(status, self.shard_map, self._shard_reports(), self._removed_holders())
         if self.is_reading_first_map:
             what, remedy = f"{self._node}: {READING_MAP}", "Do not stop another node meanwhile."
             found.append(Finding("node-unfit", "warning", what, remedy, node=self._node))
         return found
 
     def _find_notes(self, status: Status) -> list[Finding]:
-        return [*super()._find_notes(status), *find_change_notes(self.shard_map)]
+        notes = [*super()._find_notes(status), *find_change_notes(self.shard_map)]
+        return [*notes, *find_removed_replicas(self._removed_holders().keys())]
 
 
 def _is_moved(outcome: Outcome) -> bool:

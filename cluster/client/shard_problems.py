@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from types import MappingProxyType
 
 from trimaran.cluster.client.full_stores import find_full_stores
@@ -19,26 +19,34 @@ ShardReports = Mapping[int, Mapping[str, Report]]
 """The latest reports of the replicas, by shard and node."""
 
 
-def find_outage(status: Status, shard: int, reports: ShardReports) -> Outage:
-    """Describe the voters of a shard that has no leader."""
+def find_outage(status: Status, shard: int, reports: ShardReports, removed: Collection[str] = ()) -> Outage:
+    """Describe the voters of a shard that has no leader. It also has replicas on the `removed` nodes."""
     directory = Outage.of(0, status.nodes, reports.get(0, {}))
     if shard == 0:
         return directory
     blank_nodes = [name for name, state in directory.states.items() if state == "new"]
-    return Outage.of(shard, status.replicas_of(shard), reports.get(shard, {}), blank_nodes)
+    replicas = [*status.replicas_of(shard), *(NodeStatus(name, "", False) for name in removed)]
+    return Outage.of(shard, replicas, reports.get(shard, {}), [*blank_nodes, *removed])
 
 
 def find_shard_problems(
-    status: Status, shard_map: ShardMap, reports: ShardReports = MappingProxyType({})
+    status: Status,
+    shard_map: ShardMap,
+    reports: ShardReports = MappingProxyType({}),
+    removed: Mapping[int, Collection[str]] = MappingProxyType({}),
 ) -> Iterator[Finding]:
-    """Yield findings for data shards that are unavailable or lack a healthy replica."""
+    """Yield findings for data shards that are unavailable or lack a healthy replica.
+
+    `removed` has, by shard, the nodes that have left the cluster with a replica.
+    """
     running, at_risk = {node.name for node in status.nodes if node.reachable}, list[int]()
     for shard in status.shards[1:]:
         settled = set(map(node_of, settled_replicas(shard_map, shard.shard)))
         replicas = [each for each in status.replicas_of(shard.shard) if each.name in settled]
         unreachable = [each.name for each in replicas if not each.reachable]
         if shard.leader is None:
-            yield _unavailable(find_outage(status, shard.shard, reports), running, status.shards[0].leader is not None)
+            outage = find_outage(status, shard.shard, reports, removed.get(shard.shard, ()))
+            yield _unavailable(outage, running, status.shards[0].leader is not None)
             continue
         yield from find_full_stores(shard, replicas, reports.get(shard.shard, {}))
         for replica in replicas:
@@ -54,6 +62,15 @@ def find_shard_problems(
         what = f"One more failure can make these shards unavailable: {', '.join(map(str, at_risk))}"
         remedy = "Start the stopped nodes. Do not stop another node of these shards meanwhile."
         yield Finding("shard-bare-majority", "warning", what, remedy, COMMAND)
+
+
+def find_removed_replicas(shards: Collection[int]) -> Iterator[Finding]:
+    """Yield a finding if there are `shards` that still count a removed node's replica as a voter."""
+    if shards:
+        numbers = ", ".join(map(str, sorted(shards)))
+        what = f"A removed node had replicas of these shards, so one more failure can make them unavailable: {numbers}"
+        remedy = "Add a node if there are fewer than three, and balance. Do not stop another node meanwhile."
+        yield Finding("shard-bare-majority", "warning", what, remedy, "trimaran shards balance")
 
 
 def find_change_notes(shard_map: ShardMap) -> Iterator[Finding]:

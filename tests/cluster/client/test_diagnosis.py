@@ -10,13 +10,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.shards.offline import REPLICAS, OfflineRouter
+from tests.shards.offline import MAP, NODES, REPLICAS, OfflineRouter
 from trimaran.api.aws.calls import out_of_space
 from trimaran.api.http.problem import refused
 from trimaran.cli.upgrade import reasons_against_stopping
 from trimaran.cluster.client.full_stores import describe_shortage
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL, ClusterDiskSpace
+from trimaran.cluster.network.wire import MemberReport
 from trimaran.storage.operations.refusals import Refused
 
 STATES = ("intact", "damaged", "partial", "empty", "down")
@@ -88,6 +89,48 @@ async def test_advice_for_a_data_shard_protects_every_remaining_copy(router: Off
         assert "recover" not in found.remedy
     for node in (node for node, state in by_node.items() if state == "down"):
         assert re.search(rf"{node}[n\d, ]* (is|are) unreachable", found.remedy)
+
+
+@pytest.mark.parametrize(
+    "trouble",
+    [
+        "this replica started empty and is catching up from the other replicas",
+        "this replica was reset after damage and is catching up from the other nodes",
+        "n2.3.3 is empty and is waiting for a leader of the cluster of n3.3.3: start more nodes of that cluster",
+    ],
+)
+async def test_empty_replica_of_release_0_2_0_is_not_taken_for_the_last_copy(
+    router: OfflineRouter, trouble: str
+) -> None:
+    router.stop("n4.3.3")
+    router.report("n2.3.3", **LEADERLESS | {"trouble": trouble})
+    router.report("n3.3.3", **LEADERLESS, store_state="intact")
+    assert "Keep the data of n3," in only(router).remedy
+    assert "on n3 run trimaran recover" in only(router).remedy
+
+
+def remove(router: OfflineRouter, *nodes: str) -> None:
+    """Take nodes out of shard 0, and leave their replicas in the map."""
+    members = [MemberReport(name, address, True, 7) for name, address in NODES.items() if name not in nodes]
+    router.report("n1", members=members, map_version=MAP.version)
+
+
+async def test_replica_on_a_removed_node_is_reported_until_it_is_replaced(router: OfflineRouter) -> None:
+    remove(router, "n3")
+    (found,) = router.problems()
+    assert (found.code, found.severity, found.command) == ("shard-bare-majority", "warning", "trimaran shards balance")
+    assert found.what.endswith(": 1, 2, 3")
+    assert router.status().warnings == [], "a script may wait for these to clear before it balances"
+    router.report("n2", map_version=MAP.version + 1)
+    assert router.problems() == [], "the next map may no longer have the replica"
+
+
+async def test_shard_whose_majority_was_on_removed_nodes_points_to_its_recovery(router: OfflineRouter) -> None:
+    router.lose_majority(3, "n2.3.3")
+    remove(router, "n3", "n4")
+    found = only(router)
+    assert found.code == "shard-3-unavailable"
+    assert "on n2 run trimaran recover --data DIRECTORY --force --shard 3" in found.remedy
 
 
 @pytest.mark.parametrize("shard", [0, 1])
