@@ -79,6 +79,12 @@ def test_node_unit_agrees_with_the_node_on_stopping_and_exit_codes():
     assert str(EXIT_DISK_FAILED) in unit["RestartPreventExitStatus"][0].split()
 
 
+@pytest.mark.parametrize("name", NAMES)
+def test_units_start_after_the_clock_is_set(name):
+    unit = settings(name)
+    assert "time-sync.target" in " ".join(unit["After"]).split()
+
+
 async def test_notify_waits_for_every_gateway_and_keeps_the_status_on_one_line():
     with closing(ServiceManager(f"@trimaran-test-{os.getpid()}")) as manager:
         notifier = Notifier(manager.address, gateways=2)
