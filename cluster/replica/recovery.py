@@ -222,7 +222,9 @@ def _open(stack: ExitStack, data: Path, identity: Identity, name: str) -> Surviv
     )
     stack.callback(store.close)
     if store.damage is not None:
-        raise store.damage
+        if not store.is_salvageable_alone(store.damage):
+            raise store.damage
+        return SurvivorShard(number, directory, store, str(store.damage), name)
     record = read_damage_record(directory)
     return SurvivorShard(number, directory, store, record.cause if record is not None else None, name)
 
