@@ -8,10 +8,10 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.lifetime.client import RETRY_S, Client
+from tests.lifetime.client import Client
 from tests.lifetime.contents import Content
 from tests.lifetime.site import REQUEST_TIMEOUT_S
-from tests.lifetime.violation import Violation
+from tests.lifetime.violation import POLL_S, Violation
 
 REGION, ACCOUNT = "us-east-1", "000000000000"
 _CONFIG = Config(retries={"total_max_attempts": 1}, connect_timeout=2, read_timeout=REQUEST_TIMEOUT_S)
@@ -46,7 +46,7 @@ class Aws:
             else:
                 self._requests[service] += 1
                 return response
-        await asyncio.sleep(RETRY_S)
+        await asyncio.sleep(POLL_S)
         return None
 
     async def call(self, service: str, action: str, queue: str = "", **arguments: Any) -> dict[str, Any]:

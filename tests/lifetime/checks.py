@@ -10,7 +10,7 @@ from typing import Any
 from tests.chaos.fleet import forbidden_events
 from tests.lifetime.machine import COUNTS, MIB, Machine
 from tests.lifetime.site import Site
-from tests.lifetime.violation import Violation, until_none
+from tests.lifetime.violation import POLL_S, Violation, until_none
 
 REPLICA_BYTES_MAX = 40 * MIB
 """The disk use of a replica without messages: its preallocated files, and a log too small to be compacted."""
@@ -34,7 +34,7 @@ async def doctor_is_silent(site: Site) -> None:
         found = {machine.name: await cluster_problems(site, machine) for machine in site.members}
         return {name: each for name, each in found.items() if each != []}
 
-    await until_none(problems, "doctor reports no problem on any node", poll_s=0.5)
+    await until_none(problems, "doctor reports no problem on any node")
 
 
 async def doctor_reports(site: Site, machine: Machine, pattern: str) -> None:
@@ -44,7 +44,7 @@ async def doctor_reports(site: Site, machine: Machine, pattern: str) -> None:
         output = await site.run(f"trimaran doctor --url {site.url(machine)}", codes=range(256))
         return "" if re.search(pattern, output, re.DOTALL) else output or "no output"
 
-    await until_none(other_output, f"doctor on {machine.name} reports {pattern!r}", poll_s=1.0)
+    await until_none(other_output, f"doctor on {machine.name} reports {pattern!r}")
 
 
 async def replicas_agree(site: Site) -> None:
@@ -74,7 +74,7 @@ async def disk_use_is_at_baseline(site: Site) -> None:
                 found[machine.name] = f"{used // MIB} MiB for {replicas} replicas"
         return found
 
-    await until_none(excess, "disk use returns to its baseline", poll_s=1.0)
+    await until_none(excess, "disk use returns to its baseline")
 
 
 def _used(folder: Path) -> int:
@@ -99,7 +99,7 @@ class LogWatcher:
     async def run(self) -> None:
         while True:
             self.check()
-            await asyncio.sleep(0.25)
+            await asyncio.sleep(POLL_S)
 
     def check(self) -> None:
         for machine in self._site.machines:

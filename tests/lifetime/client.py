@@ -19,9 +19,8 @@ from tests.lifetime.contents import Content
 from tests.lifetime.machine import Machine
 from tests.lifetime.model import Observed
 from tests.lifetime.site import Site
-from tests.lifetime.violation import Violation
+from tests.lifetime.violation import POLL_S, Violation
 
-RETRY_S = 0.3
 UNEXPLAINED_S = 20.0
 """How long requests may fail on nodes whose `doctor` reports nothing."""
 SUBSCRIPTION_S = 0.5
@@ -80,7 +79,7 @@ class Client:
                 unexplained_since_s = time.monotonic()
             elif time.monotonic() > unexplained_since_s + UNEXPLAINED_S:
                 raise Violation(f"{method} {path} keeps failing on {machine.name}, but doctor is silent: {response}")
-            await asyncio.sleep(RETRY_S)
+            await asyncio.sleep(POLL_S)
 
     async def _by_http(
         self, machine: Machine, method: str, path: str, document: Any, protocol: str, headers: dict[str, str]

@@ -99,4 +99,4 @@ class Traffic:
         async def remaining() -> str:
             return "; ".join(filter(None, await asyncio.gather(*(queue.drain() for queue in self.queues))))
 
-        await until_none(remaining, "every remaining message is delivered", poll_s=1.0)
+        await until_none(remaining, "every remaining message is delivered")

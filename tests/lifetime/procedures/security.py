@@ -36,7 +36,7 @@ async def _install(site: Site, files: dict[Machine, str]) -> None:
     async def waiting() -> list[str]:
         return [machine.name for machine in files if _reloads(machine) == before[machine]]
 
-    await until_none(waiting, "the nodes reload their certificates", poll_s=0.5)
+    await until_none(waiting, "the nodes reload their certificates")
 
 
 async def _serves(site: Site, folder: str) -> None:
@@ -50,7 +50,7 @@ async def _serves(site: Site, folder: str) -> None:
                 found.append(machine.name)
         return found
 
-    await until_none(outdated, "the nodes serve their new certificates", poll_s=0.5)
+    await until_none(outdated, "the nodes serve their new certificates")
 
 
 @procedure(applies=lambda life: life.site.has_ca)
