@@ -204,7 +204,7 @@ async def settle(
         if len(pieces) > 1:
             pieces = await submitter.choose(pieces, at_level_7=_pieces(whole, CLAIMS_PER_OPERATION))
         for piece in pieces:
-            stale |= stale_pairs(piece.claims, (await submitter.submit(done, piece)).outcome)
+            stale |= stale_pairs(piece.claims, (await submitter.submit_piece(done, piece)).outcome)
             done += 1
     except ClusterError as error:
         raise ClusterError("unknown" if done else error.outcome, error.detail) from error

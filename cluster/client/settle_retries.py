@@ -36,7 +36,7 @@ class PieceSubmitter:
         self._submit, self._client, self._whole = submit, client, whole
         self._is_counted = False
 
-    def submit(self, number: int, operation: SettleOperation) -> Awaitable[Reply[Settled]]:
+    def submit_piece(self, number: int, operation: SettleOperation) -> Awaitable[Reply[Settled]]:
         """Submit an operation as the piece `number`. Raises the errors of `Submit`."""
         is_counted, self._is_counted = self._is_counted, True
         return self._submit(operation, piece=number, is_counted=is_counted)
@@ -60,7 +60,7 @@ class PieceSubmitter:
             shared, higher = range(len(earlier)), range(len(earlier), len(current))
             if await self._is_any_stored(*shared) and not await self._is_any_stored(*higher):
                 return earlier
-            await self.submit(MARKER, Ack(self._whole.queue, []))
+            await self.submit_piece(MARKER, Ack(self._whole.queue, []))
         return current
 
     async def _is_any_stored(self, *numbers: int) -> bool:
@@ -69,7 +69,7 @@ class PieceSubmitter:
         The probe claims a message that cannot exist. Its own outcome is therefore recognisable, and is never stored.
         """
         for number in numbers:
-            if (await self.submit(number, Ack(self._whole.queue, [Claim(0, 0, 1)]))).outcome.stale != [0]:
+            if (await self.submit_piece(number, Ack(self._whole.queue, [Claim(0, 0, 1)]))).outcome.stale != [0]:
                 return True
         return False
 
