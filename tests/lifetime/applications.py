@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.lifetime.aws import ACCOUNT, REGION, Aws, decode_content, encode_attributes
 from tests.lifetime.client import Client, encode
-from tests.lifetime.contents import KIB, TAG, Content, aws_content, native_content
+from tests.lifetime.contents import KIB, TAG, Content, aws_content
 from tests.lifetime.model import Observed
 from tests.lifetime.queues import UNCONFIRMED_LEASE_S, Queue
 from tests.lifetime.site import DAY_S
@@ -86,7 +86,7 @@ class Publisher(Application):
             await self.client.request("PUT", f"{self.topic}/subscriptions/{queue.name}", {"queue": queue.name})
 
     async def step(self) -> None:
-        protocol, contents = self.queues[0].protocol(), [native_content(self.rng) for _ in self.batch()]
+        protocol, contents = self.queues[0].protocol(), [self.queues[0].content() for _ in self.batch()]
         for queue in self.queues:
             queue.model.arriving += map(queue.message, contents)
         batch = [encode(content, protocol) for content in contents]
@@ -133,7 +133,7 @@ class Pipeline(Application):
         sent = await self.client.request("POST", f"{first.path}/messages", body, "cloudevents", headers=headers)
         first.model.sent(sent["messages"][0]["message_id"], message)
         if received := await first.receive(may_subscribe=False):
-            results = [second.message(native_content(self.rng)) for _ in self.batch()]
+            results = [second.message(second.content()) for _ in self.batch()]
             transaction = {
                 "acks": [{"queue": first.name, "receipts": [first.model.messages.pop(n).receipt for n in received]}],
                 "sends": [{"queue": second.name, "messages": [encode(each.content, "json") for each in results]}],

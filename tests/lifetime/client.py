@@ -41,8 +41,8 @@ def decode(message: dict[str, Any]) -> Observed:
 
 
 class Client:
-    def __init__(self, site: Site) -> None:
-        self.site = site
+    def __init__(self, site: Site, *, sends_empty_bodies: bool) -> None:
+        self.site, self.sends_empty_bodies = site, sends_empty_bodies
         self.requests = Counter[str]()
         """Successful requests by protocol."""
         self._streams: dict[aiohttp.ClientSession, Streams] = {}

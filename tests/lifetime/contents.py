@@ -22,12 +22,12 @@ def _text(rng: random.Random, size: int) -> str:
     return rng.randbytes(size // 2 + 1).hex()[:size]
 
 
-def native_content(rng: random.Random) -> Content:
+def native_content(rng: random.Random, *, may_be_empty: bool) -> Content:
     """Draw a content for the native API. Many are equal, and many have no attributes."""
     size = rng.choice((4 * KIB - 1, 4 * KIB, 4 * KIB + 1, rng.randrange(5 * KIB, 40 * KIB)))
     bodies = [
-        (12, lambda: ""),
-        (4, lambda: b""),
+        (12 if may_be_empty else 0, lambda: ""),
+        (4 if may_be_empty else 0, lambda: b""),
         (8, lambda: rng.choice(("x", "\0", b"\0", b"\xff"))),
         (8, lambda: "Ahoi \N{ANCHOR}\N{SAILBOAT}\U0001f30a\0\r\n"),
         (6, lambda: bytes(size)),

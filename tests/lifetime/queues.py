@@ -30,6 +30,9 @@ class Queue:
         """Choose a protocol. Older releases have no streams."""
         return self.rng.choice(("json", "msgpack", "stream") if self.client.site.is_upgraded else ("json", "msgpack"))
 
+    def content(self) -> Content:
+        return native_content(self.rng, may_be_empty=self.client.sends_empty_bodies)
+
     def message(self, content: Content, options: dict[str, Any] | None = None) -> Message:
         """Return the model of a message that is about to be sent."""
         options, now_s = options or {}, self.now_s()
@@ -41,7 +44,7 @@ class Queue:
     async def send(self, options: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Send a batch of random contents with these options, and return the responses."""
         protocol = self.protocol()
-        messages = [self.message(native_content(self.rng), each) for each in options]
+        messages = [self.message(self.content(), each) for each in options]
         batch = [encode(message.content, protocol) | each for message, each in zip(messages, options, strict=True)]
         response = await self.client.request("POST", f"{self.path}/messages", {"messages": batch}, protocol)
         for message, result in zip(messages, response["messages"], strict=True):

@@ -12,6 +12,7 @@ import msgspec
 
 from tests.chaos.run import VERDICT, print_progress
 from tests.lifetime.checks import LogWatcher, disk_use_is_at_baseline, doctor_is_silent, replicas_agree
+from tests.lifetime.client import Client
 from tests.lifetime.procedures import PROCEDURES, Life
 from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
 from tests.lifetime.procedures.deploy import deploy
@@ -36,6 +37,7 @@ class Plan(msgspec.Struct, frozen=True):
     procedures: tuple[str, ...] = ()
     """The procedures to run, in place of `length` random ones."""
     release: str = ""
+    empty_bodies: bool = True
 
     @classmethod
     def draw(cls, seed: int, length: int, release: str = "", first: str | None = None) -> "Plan":
@@ -75,7 +77,8 @@ class Run:
         release = checkout(plan.release) if plan.release else WORKING_TREE
         self._rng = random.Random(f"order/{plan.seed}")
         site = Site(directory, random.Random(f"site/{plan.seed}"), release, self._report, https=plan.https, ca=plan.ca)
-        self._life, self._watcher = Life(site, Traffic(site, str(plan.seed))), LogWatcher(site)
+        traffic = Traffic(Client(site, sends_empty_bodies=plan.empty_bodies), str(plan.seed))
+        self._life, self._watcher = Life(site, traffic), LogWatcher(site)
 
     def _report(self, text: str) -> None:
         print_progress(f"  seed {self._plan.seed}, {time.monotonic() - self._began_s:3.0f} s: {text}")

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager, suppress
 from tests.lifetime.applications import Application, all_applications
 from tests.lifetime.client import Client
 from tests.lifetime.model import QueueModel
-from tests.lifetime.site import Site
 from tests.lifetime.violation import until_none
 
 STEP_INTERVAL_S = 3.0
@@ -16,8 +15,8 @@ STEP_INTERVAL_S = 3.0
 
 
 class Traffic:
-    def __init__(self, site: Site, seed: str) -> None:
-        self.client = Client(site)
+    def __init__(self, client: Client, seed: str) -> None:
+        self.client = client
         self.applications = all_applications(self.client, seed)
         self.queues = [queue for application in self.applications for queue in application.queues]
         self._is_allowed, self._is_awaited = asyncio.Event(), asyncio.Event()

@@ -71,7 +71,7 @@ async def take_backup(life: Life) -> None:
     destination.mkdir()
     async with life.traffic.paused():
         await site.run(TAKE, KEY | {"/mnt/backups": str(destination)}, on=machine)
-        life.backups.append(Backup(str(destination), life.traffic.save(), site.key))
+        life.backups.append(Backup(str(destination), life.traffic.save(), site.key, life.has_shards))
     await site.run(CHECK, KEY | {BUCKET: str(destination)})
 
 
@@ -85,7 +85,7 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
         await prepare_cluster(site, INIT_WITH_SEAL_KEY)
         first, *others = site.members
         common = KEY | {BUCKET: backup.destination}
-        if not at and life.has_shards and life.rng.random() < 0.5:
+        if not at and backup.has_shards and life.rng.random() < 0.5:
             names = {f"n{number}=": f"{machine.name}=" for number, machine in enumerate(site.members, 1)}
             others[0].configure(shard_ports="7901-7916")
             for machine in site.members:
@@ -101,7 +101,7 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
         await life.traffic.audit()  # the operator inspects the queues
         await doctor_reports(site, first, "paused")
         await site.run(RESUME)
-        life.has_shards = bool(await site.placement())
+        life.has_shards = backup.has_shards
 
 
 @procedure(weight=2)
@@ -115,31 +115,24 @@ async def restore_old_backup(life: Life) -> None:
 @procedure()
 async def restore_point_in_time(life: Life) -> None:
     """Restore the continuous backup to a time before its newest point."""
-
-    def newest() -> tuple[Path, int]:
-        folder = max(CONTINUOUS.glob("*/points"), key=lambda path: path.stat().st_mtime)
-        return folder, max(_points(folder), default=0)
+    folder = CONTINUOUS / (await life.site.get("/v1/cluster"))["cluster"]
 
     async def further_points(count: int) -> None:
-        folder, number = newest()
+        target = max(_points(folder / "points"), default=0) + count
 
-        async def missing() -> bool:
-            return newest() < (folder, number + count) if newest()[0] == folder else max(_points(newest()[0])) < count
+        async def is_missing() -> bool:
+            return max(_points(folder / "points"), default=0) < target
 
-        await until_none(missing, f"the backup process writes {count} restore points")
+        await until_none(is_missing, f"the backup process writes {count} restore points")
 
-    async def has_no_point() -> bool:
-        return not any(CONTINUOUS.glob("*/points/0*"))
-
-    await until_none(has_no_point, "the backup process writes its first restore point")
     async with life.traffic.paused():
         await further_points(2)  # the first may have begun before the pause
         at = datetime.fromtimestamp(life.site.now_s(), UTC).isoformat(timespec="milliseconds")
-        backup = Backup(str(CONTINUOUS), life.traffic.save(), life.site.key)
+        backup = Backup(str(CONTINUOUS), life.traffic.save(), life.site.key, life.has_shards)
         await further_points(1)  # so that no later write can be stamped before that time
     await further_points(1)
     await stop_backups(life.site)
-    await _restore(life, backup, f"--at {at} --cluster {newest()[0].parent.name}")
+    await _restore(life, backup, f"--at {at} --cluster {folder.name}")
 
 
 @procedure(weight=0.5)
@@ -148,7 +141,8 @@ async def fork_onto_laptop(life: Life) -> None:
     site = life.site
     if not life.backups:
         await take_backup(life)
-    backup, raft = life.backups[-1], " --raft 127.0.0.1:7800" if life.has_shards else ""
+    backup = life.backups[-1]
+    raft = " --raft 127.0.0.1:7800" if backup.has_shards else ""
     await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | {BUCKET: backup.destination})
     fork = site.workstation.start_service("fork", SERVE_FORK + raft)
 

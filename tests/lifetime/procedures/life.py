@@ -10,11 +10,12 @@ from tests.lifetime.traffic import Traffic
 
 
 class Backup(NamedTuple):
-    """A destination, and the models and the admin key at its restore point."""
+    """A destination, and the models, the admin key and the use of shards at its restore point."""
 
     destination: str
     models: list[QueueModel]
     key: str
+    has_shards: bool
 
 
 @dataclass
