@@ -111,13 +111,15 @@ class Queue:
     async def consume(self) -> None:
         """Receive and ack messages, except for a few that stay behind, leased or delayed."""
         received = await self.receive()
-        kept = [each for each in received if self.rng.random() < 0.08]
+        # The smallest messages stay most often, because their neighbours' space is reclaimed around them.
+        shares = {each: 0.4 if len(self.model.messages[each].content.body) <= 1 else 0.04 for each in received}
+        kept = [each for each in received if self.rng.random() < shares[each]]
         await self.ack([each for each in received if each not in kept])
         if self.rng.random() < 0.5:
             await self.extend(kept, 11 * HOUR_S)
         else:
             await self.nack(kept, self.rng.choice((0, 3, DAY_S, 20 * DAY_S)))
-        for each in self.rng.sample(sorted(self.model.messages), min(3, max(len(self.model.messages) - KEPT_MAX, 0))):
+        for each in self.rng.sample(sorted(self.model.messages), min(5, max(len(self.model.messages) - KEPT_MAX, 0))):
             await (self.ack([each]) if self.model.messages[each].receipt else self.cancel(each))
 
     async def audit(self) -> None:

@@ -26,7 +26,7 @@ def count(event):
 
 
 def housekeeping(module):
-    replace(module, COMPACTION_BYTES_MIN=4 * MIB, BACKOFF_S=1.0, BACKOFF_LOW_SPACE_S=1.0)
+    replace(module, COMPACTION_BYTES_MIN=2 * MIB, BACKOFF_S=1.0, BACKOFF_LOW_SPACE_S=1.0)
     finish = module.Housekeeping._finish
 
     def counted(self, compaction):

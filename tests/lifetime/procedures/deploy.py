@@ -17,7 +17,7 @@ CREATE_KEY = commands(PAGE, "4. Create the admin key", "keys create")
 SHOW_CLUSTER = commands(PAGE, "4. Create the admin key", "export")
 
 SETTINGS = {
-    "store_bytes_max": 256 * MIB,  # which makes log files of 2 MiB
+    "store_bytes_max": 128 * MIB,  # which makes log files of 1 MiB
     "room_reserve_bytes": 32 * MIB,  # every release knows this name
     "scrub_interval_ms": 10_000,
 }
