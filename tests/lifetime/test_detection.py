@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.extended]
 
 
 def test_lifetime_run_detects_that_release_0_2_0_takes_an_empty_message_for_damage(tmp_path):
-    flags = ("--release", "f8d3623c", "--first-release", "", "--no-shards", "--procedures", *["take_backup"] * 20)
+    flags = ("--release", "f8d3623c", "--first-release", "", "--no-shards", "--procedures", *["restart_nodes"] * 12)
     command = [sys.executable, "-m", "tests.lifetime", *flags]
     done = subprocess.run(command, env=os.environ | {"TMPDIR": str(tmp_path)}, capture_output=True, text=True)
     if done.returncode == SKIPPED:
