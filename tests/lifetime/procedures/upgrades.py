@@ -50,6 +50,6 @@ async def upgrade_from_format_2(life: Life) -> None:
             machine.install(site.release, is_under_test=True)
             machine.configure(plain_http=True)
         await site.start(*site.members)
-    await site.ready(*site.members)
+    await life.traffic.progress()  # the operator watches the cluster before finishing
     await site.run(FINISH)
     site.is_upgraded = True
