@@ -85,16 +85,15 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
         await prepare_cluster(site, INIT_WITH_SEAL_KEY)
         first, *others = site.members
         common = KEY | {BUCKET: backup.destination}
+        first_block, other_block = RESTORE_FIRST.replace(f"--at {EXAMPLE_TIME}", at), RESTORE_OTHER
+        example = re.search(r"--restore-id \S+", RESTORE_OTHER)[0]
         if not at and backup.has_shards and life.rng.random() < 0.5:
-            names = {f"n{number}=": f"{machine.name}=" for number, machine in enumerate(site.members, 1)}
+            common |= {f"n{number}=": f"{machine.name}=" for number, machine in enumerate(site.members, 1)}
             others[0].configure(shard_ports="7901-7916")
-            for machine in site.members:
-                await site.run(RESTORE_WITH_PORTS, common | names, on=machine)
-        else:
-            output = await site.run(RESTORE_FIRST, common | {f"--at {EXAMPLE_TIME}": at}, on=first)
-            example, restore_id = (re.search(r"--restore-id (\S+)", text)[1] for text in (RESTORE_OTHER, output))
-            for machine in others:
-                await site.run(RESTORE_OTHER, common | {example: restore_id}, on=machine)
+            first_block, other_block = RESTORE_WITH_PORTS, f"{RESTORE_WITH_PORTS.strip()} {example}"
+        restore_id = re.search(r"--restore-id \S+", await site.run(first_block, common, on=first))[0]
+        for machine in others:
+            await site.run(other_block, common | {example: restore_id}, on=machine)
         site.use_key(backup.key)
         life.traffic.roll_back(backup.models)
         await start_nodes(site, *site.members)
