@@ -18,6 +18,11 @@ from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.timeouts import Timeouts
 from trimaran.cluster.raft.trust import Trust
 
+FORGET_LEADER_TIMEOUTS = 3
+"""Number of maximum election timeouts after which a silent leader is forgotten, even if it is still connected. It has
+then stepped down, and if no other can be elected, this replica must not keep reporting that it knows one.
+"""
+
 
 class Elections:
     """Runs the election timer and the pre-vote, and implements `ElectionHooks`."""
@@ -110,6 +115,8 @@ class Elections:
         """Return whether to start a term now. Runs a pre-vote first, unless the leader is handing over."""
         core, journal = self._core, self._journal
         now_s, forced = self._monotonic(), core.is_handover_target
+        if now_s - self._leader_contact_s > FORGET_LEADER_TIMEOUTS * self._tuning.election_max_s:
+            core.leader = None
         if self._enrollment.is_removed or self._name not in core.voters or not self._trust.may_vote():
             core.is_handover_target = False
             self._back_off(now_s)

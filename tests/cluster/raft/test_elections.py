@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.raft.harness import EngineHarness
 from tests.storage.harness import install, snapshot_chunks
+from trimaran.cluster.raft.elections import FORGET_LEADER_TIMEOUTS
 from trimaran.cluster.raft.messages import AckReminder, Admit, PreVote, PreVoteResponse, RequestVote, TimeoutNow, Vote
 from trimaran.cluster.raft.tuning import Tuning
 
@@ -273,3 +274,18 @@ def test_ack_reminder_survives_repeated_reconnects() -> None:
     harness.tick(propose=("not acknowledged",))
     harness.connect("b", "b")
     assert harness.got(AckReminder, "b") == [AckReminder(1, 2, 1)] * 2
+
+
+def test_follower_forgets_a_leader_that_stays_connected_but_has_stepped_down() -> None:
+    harness = settled()
+    heartbeat = ("b", harness.append((2, 1), term=1))
+    harness.tick(heartbeat)
+    harness.wait(TUNING.election_max_s + 0.1)
+    harness.tick()
+    assert harness.got(PreVote)
+    assert harness.engine.leader == "b", "a late heartbeat must not make the node look unready"
+    harness.wait(FORGET_LEADER_TIMEOUTS * TUNING.election_max_s)
+    harness.tick()
+    assert harness.engine.leader is None
+    harness.tick(heartbeat)
+    assert harness.engine.leader == "b"
