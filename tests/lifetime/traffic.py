@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from tests.lifetime.applications import Application, all_applications
 from tests.lifetime.client import Client
 from tests.lifetime.model import QueueModel
-from tests.lifetime.violation import until_none
+from tests.lifetime.violation import TIMEOUT_S, Violation, until_none
 
 STEP_INTERVAL_S = 3.0
 """The average pause between an application's steps, unless the run waits for them. It leaves the CPUs to the nodes."""
@@ -75,13 +75,10 @@ class Traffic:
 
     async def audit(self) -> None:
         """Compare every queue with its model, while the applications are paused."""
-        audits = asyncio.gather(*(queue.audit() for queue in self.queues))
-
-        async def is_running() -> bool:
-            return not audits.done()
-
-        await until_none(is_running, "all queues can be listed")
-        await audits
+        try:
+            await asyncio.wait_for(asyncio.gather(*(queue.audit() for queue in self.queues)), TIMEOUT_S)
+        except TimeoutError:
+            raise Violation(f"not within {TIMEOUT_S:.0f} s: all queues can be listed") from None
 
     def save(self) -> list[QueueModel]:
         """Return a copy of the models, while the applications are paused."""

@@ -54,15 +54,17 @@ async def follow_runbooks(life: Life) -> None:
     queue = {"orders": name}
     await site.run(FIRST_AID, {FIRST_AID.splitlines()[0]: ""}, codes=(0, 1))
     await client.request("PUT", f"/v1/queues/{name}", {})
-    await client.request("POST", f"/v1/queues/{name}/messages", {"messages": [{"body": ""}] * 8})
-    for block in (INSPECT_OLD_QUEUE, INSPECT_MESSAGE, ADD_DEAD_LETTER_QUEUE):
-        await site.run(block, queue)
+    sent = await client.request("POST", f"/v1/queues/{name}/messages", {"messages": [{"body": ""}] * 8})
+    seventh = sent["messages"][6]["message_id"]  # ids do not start at 1 in a restored cluster
+    for block in (INSPECT_OLD_QUEUE, INSPECT_MESSAGE):
+        await site.run(block, queue | {" 7": f" {seventh}"})
+    await site.run(ADD_DEAD_LETTER_QUEUE, queue)
     for _ in range(10):
         received = await client.request("POST", f"/v1/queues/{name}/receive", {"max": 8})
         nack = {"receipts": [each["receipt"] for each in received["messages"]], "reason": "GatewayTimeout"}
         await client.request("POST", f"/v1/queues/{name}/nack", nack)
-    for block in (INSPECT_DEAD_LETTERS, REDRIVE):
-        await site.run(block, queue)
+    await site.run(INSPECT_DEAD_LETTERS, queue)
+    await site.run(REDRIVE, queue | {" 7": f" {(await client.listing(f'{name}-dead'))[6].id}"})
     if len(returned := await client.listing(name)) != 8:
         raise Violation(f"{len(returned)} of 8 dead letters returned to their queue")
     for each in (name, f"{name}-dead"):
