@@ -19,7 +19,7 @@ from tests.lifetime.procedures.deploy import deploy
 from tests.lifetime.procedures.upgrades import upgrade_from_format_2, upgrade_rolling
 from tests.lifetime.site import Site
 from tests.lifetime.traffic import Traffic
-from tests.lifetime.violation import Violation
+from tests.lifetime.violation import Violation, until_none
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
 
 FIRST_SHARDED_LEVEL = 8
@@ -129,6 +129,11 @@ class Run:
         await site.run("trimaran scrub")
         await replicas_agree(site)
         await disk_use_is_at_baseline(site)
+
+        async def is_unpruned() -> bool:
+            return not pruned_points()
+
+        await until_none(is_unpruned, "the backup process prunes a point")  # each restore starts a new series
         self._watcher.check()
 
     def _choose(self) -> str:

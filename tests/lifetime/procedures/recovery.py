@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from functools import partial
 from itertools import combinations
 
 from tests.lifetime.checks import doctor_reports, replicas_agree
@@ -12,7 +13,7 @@ from tests.lifetime.procedures.backups import stop_backups
 from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import NODES_MAX, grow_to, may_stop
 from tests.lifetime.site import Site
-from tests.lifetime.violation import Violation
+from tests.lifetime.violation import Violation, until_none
 
 PAGE = "recovery.md"
 SCRUB = commands(PAGE, "Damaged data")
@@ -145,6 +146,13 @@ async def _recover_shard(site: Site, shard: int, nodes: list[str]) -> None:
     await site.run(FORCE_SHARD, {"--shard 2": f"--shard {shard}"}, on=survivor, typed=cluster)
 
 
+async def _unsettled_map(site: Site, shard: int) -> object:
+    """Return the shard's replicas while it has several, or else the change that is in progress."""
+    shards = await site.get("/v1/shards?sample_ms=0")
+    (replicas,) = (each["replicas"] for each in shards["shards"] if each["shard"] == shard)
+    return replicas if len(replicas) > 1 else shards["change"]["current"]
+
+
 @procedure(applies=lambda life: life.has_shards)
 async def recover_data_shard(life: Life) -> None:
     """Two of five machines are lost, which leaves shard 0 its majority."""
@@ -160,6 +168,7 @@ async def recover_data_shard(life: Life) -> None:
                 await site.stop(site.member(remaining[0]))
                 await _recover_shard(site, shard, remaining)
                 await site.start(site.member(remaining[0]))
+                await until_none(partial(_unsettled_map, site, shard), f"the map drops the lost replicas of {shard}")
     for machine in lost:
         await site.run(RETIRE_AND_BALANCE, {"n4": machine.name})
     site.release_addresses(*lost)
