@@ -112,7 +112,8 @@ async def replace_disks(life: Life) -> None:
     site = life.site
     await may_stop(site, (machines := site.shuffled())[0])
     for machine in machines:
-        await site.stop(machine)
+        if life.rng.random() < 0.3:  # otherwise the machine is switched off, which gives the others no time
+            await site.stop(machine)
         machine.replace_disk()
         await site.start(machine)
         await site.ready(machine)
