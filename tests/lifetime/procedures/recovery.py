@@ -169,8 +169,10 @@ async def recover_data_shard(life: Life) -> None:
                 await _recover_shard(site, shard, remaining)
                 await site.start(site.member(remaining[0]))
                 await until_none(partial(_unsettled_map, site, shard), f"the map drops the lost replicas of {shard}")
+    retire, balance = RETIRE_AND_BALANCE.strip().rsplit("\n", 1)
     for machine in lost:
-        await site.run(RETIRE_AND_BALANCE, {"n4": machine.name})
+        await site.run(retire, {"n4": machine.name})
+    await site.run(balance)
     site.release_addresses(*lost)
     site.update_peers()
 
