@@ -8,6 +8,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import tests.simulation.resends
 import tests.simulation.upgrades  # noqa: F401 (these modules register faults)
@@ -19,6 +20,7 @@ from tests.simulation.history import History
 from tests.simulation.machines import BrokenError, ClusterError, World
 from tests.simulation.oracle import Oracle, Violation, check_shape
 from tests.simulation.plan import Plan
+from trimaran.cluster.leader import scheduled_work
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.queues import PutQueue
@@ -272,8 +274,12 @@ def run_plan(plan: Plan, variant: Variant = UNBROKEN, *, transcript: bool = Fals
 
     run, check, detail = Run(plan, variant, log if transcript else None), None, ""
     gc.disable()  # saves a tenth of the time, and costs a few megabytes until the run ends
+    # After days of downtime, more timers are due than one entry runs, and the model can only run all of them at once.
+    has_downtime = any(event.kind == "downtime" for episode in plan.episodes for event in episode.events)
+    timer_steps = 1_000_000 if has_downtime else scheduled_work.TIMER_STEPS_MAX
     try:
-        run.execute()
+        with patch.object(scheduled_work, "TIMER_STEPS_MAX", timer_steps):
+            run.execute()
     except Violation as violation:
         check, detail = violation.check, violation.detail
     except Exception as error:  # assertions in the rules, and any other unexpected error
