@@ -72,7 +72,7 @@ test-seeds: $(VENV)/ready
 	$(BIN)/python -m tests.simulation --seeds 0..39
 	$(BIN)/python -m tests.simulation.shards --seeds 0..19
 	@$(BIN)/python -m tests.chaos --install
-	$(BIN)/python -m tests.lifetime --seeds 1..3 || [ $$? = 77 ]
+	$(BIN)/python -m tests.lifetime --seeds 2,4,9 || [ $$? = 77 ]
 
 # Builds the manual in site/. A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
 .PHONY: docs

@@ -63,7 +63,7 @@ class Deduplicating(Application):
 
     async def step(self) -> None:
         (queue,) = self.queues
-        # The newest message in the model tells the ids apart, also after the model was rolled back for a restore.
+        # The newest message in the model has the previous id, also after the model was rolled back for a restore.
         previous = queue.model.messages.get(queue.model.last_id)
         if previous is not None and previous.sent_s > queue.now_s() - DAY_S:
             (result,) = await queue.send([{"dedup_id": previous.group}])
