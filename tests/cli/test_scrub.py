@@ -56,9 +56,33 @@ def test_scrub_waits_for_reachable_nodes_and_names_the_others(
     assert "n3 is unreachable" in capsys.readouterr().err
 
 
-def test_scrub_stops_waiting_and_reports_damage(
-    answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]
+def test_scrub_waits_for_a_repair_and_for_the_pass_after_it(answers: list[list[dict[str, Any]]]) -> None:
+    ailing = {"n2": "a checksum is wrong"}
+    answers += [
+        [node("n1", 0), node("n2", 0)],
+        [node("n1", REQUESTED_MS, ailing=ailing), node("n2", 0, damages=1, ailing=ailing)],
+        [node("n1", REQUESTED_MS), node("n2", 0, damages=1, repairs=1)],
+        [node("n1", REQUESTED_MS, ailing=ailing), node("n2", REQUESTED_MS, damages=1, repairs=1)],
+        [node("n1", REQUESTED_MS), node("n2", REQUESTED_MS, damages=1, repairs=1)],
+    ]
+    assert run(["scrub"]) == 0
+
+
+@pytest.mark.parametrize(("flags", "polls"), [([], 4), (["--timeout-s", "15"], 2)])
+def test_scrub_reports_damage_that_was_known_before_and_stays_unrepaired(
+    answers, monkeypatch, capsys, flags, polls
 ) -> None:
+    answers += [[node("n1", REQUESTED_MS), node("n2", 0, damages=1, ailing={"n2": "a bad page"})]] * (1 + polls)
+    clock = SimpleNamespace(monotonic=lambda: 10.0 * (polls - len(answers)), sleep=lambda _: None)
+    monkeypatch.setattr(cli_scrub, "time", clock)
+    assert run(["scrub", *flags]) == 1
+    assert "n2 is damaged: a bad page" in capsys.readouterr().err
+
+
+def test_scrub_stops_waiting_and_reports_damage(
+    answers: list[list[dict[str, Any]]], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(cli_scrub, "REPAIR_S", 0)
     ailing = {"n2": "a checksum is wrong"}
     answers += [
         [node("n1", 0, damages=2), node("n2", 0, damages=1)],

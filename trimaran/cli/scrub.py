@@ -29,6 +29,8 @@ PROGRESS_S = 2.0
 """Interval between progress lines."""
 REPEAT_S = 10.0
 """Minimum time before the request is repeated for a replica that may have missed the pass."""
+REPAIR_S = 30.0
+"""How long a damaged replica is given to repair itself. Most repairs take less than a second."""
 
 _Replicas = dict[tuple[int, str], dict[str, Any]]
 """The status of each replica, by shard and node."""
@@ -43,6 +45,7 @@ def scrub(
     """Verify all stored data in every shard and on every node, compare the nodes, and wait for the result.
 
     Nodes also do this automatically, every --scrub-interval-ms. A node that finds damage repairs it from the others.
+    The command waits up to 30 seconds for that repair, and then until the rest of the node's data is verified.
 
     ```
     trimaran scrub
@@ -93,14 +96,18 @@ def _problems(shard: int, replica: dict[str, Any]) -> Iterator[str]:
         yield f"{replica['name']} is unreachable, and was not verified"
 
 
-def _has_finished(replica: dict[str, Any], requested_ms: int, before: dict[str, Any]) -> bool:
-    """Whether a replica has finished a scrub that began after `requested_ms`, or has found new damage, which starts a
-    repair.
-    """
-    scrub = replica["scrub"]
-    if scrub is None:
-        return False
-    return bool(scrub["began_ms"] >= requested_ms or scrub["damages"] > (before.get("scrub") or {}).get("damages", 0))
+def _damaged(replicas: _Replicas) -> set[tuple[int, str]]:
+    """Return the replicas that are damaged, according to themselves or to another replica."""
+    return {
+        (shard, node_of(name))
+        for (shard, _), replica in replicas.items()
+        for name in (replica["scrub"] or {}).get("ailing", ())
+    }
+
+
+def _has_finished(replica: dict[str, Any], requested_ms: int) -> bool:
+    """Whether a replica has finished a pass that began at or after `requested_ms`."""
+    return replica["scrub"] is not None and bool(replica["scrub"]["began_ms"] >= requested_ms)
 
 
 def _terms(cluster: dict[str, Any]) -> list[int | None]:
@@ -110,25 +117,28 @@ def _terms(cluster: dict[str, Any]) -> list[int | None]:
 def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], timeout_s: int) -> dict[str, Any]:
     """Poll until every reachable replica of the shards in `requested_ms` has finished. `first` precedes the request.
 
-    A new leader does not know of the request, and a replica that restarts or installs a snapshot may miss the pass. The
-    request is then repeated. That makes slow replicas start over, so the interval doubles.
+    A new leader does not know of the request, and a replica that restarts, installs a snapshot or repairs itself may
+    miss the pass. The request is then repeated. That makes slow replicas start over, so the interval doubles.
     """
     begun_s = reported_s = time.monotonic()
     before, terms, repeat_s = _replicas(first), _terms(first), inf
+    repair_deadlines_s: dict[tuple[int, str], float] = {}
     while True:
         response: dict[str, Any] = client.request("GET", "/v1/cluster")
+        replicas, now_s = _replicas(response), time.monotonic()
         progress = {
-            (shard, name): _has_finished(replica, requested_ms[shard], before.get((shard, name), {}))
-            for (shard, name), replica in _replicas(response).items()
+            (shard, name): _has_finished(replica, requested_ms[shard])
+            for (shard, name), replica in replicas.items()
             if replica["reachable"]
             and shard in requested_ms
             and (not shard or (shard, name) in before)  # a replica that a move has added since has missed the request
         }
+        for key in _damaged(replicas) & progress.keys():
+            progress[key] = now_s >= repair_deadlines_s.setdefault(key, min(now_s + REPAIR_S, begun_s + timeout_s))
         behind = [key for key, has_finished in progress.items() if not has_finished]
         if not behind:
             return response
         waiting = ", ".join(f"{name} (shard {shard})" if shard else name for shard, name in behind)
-        now_s = time.monotonic()
         if now_s - begun_s > timeout_s:
             raise CommandError(f"{waiting} did not finish within {timeout_s} s")
         finished_shards = {shard for (shard, _), has_finished in progress.items() if has_finished}
