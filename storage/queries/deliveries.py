@@ -17,8 +17,8 @@ from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.work.deliveries import delivery
 
-GARBLED = "it is damaged on every replica"
-"""The dead-letter reason for a garbled message."""
+GARBLED = "it was damaged before it was stored"
+"""The dead-letter reason for a garbled message. Programs and redrives match reasons, so the text must not change."""
 
 _FIRST = attrgetter("first")
 

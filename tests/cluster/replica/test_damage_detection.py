@@ -41,7 +41,6 @@ from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send
 from trimaran.storage.properties import decode_properties
-from trimaran.storage.queries.deliveries import GARBLED
 from trimaran.storage.settings import QueueSettings
 
 KEY = CreateAccessKey("FIRSTADMIN000000", b"sealed", ["admin"], ["*"], "for a test")
@@ -196,7 +195,7 @@ def test_message_corrupted_before_it_was_stored_is_dead_lettered(
     assert [(each.message_id, each.count, each.attempt) for each in received.deliveries] == [(1, 1, 1), (3, 1, 1)]
     assert [bytes(message.body) for message in messages_in(cluster.last_block, 2)] == [b"before", b"after"]
     cluster.run(0.1)
-    assert GARBLED in repr(cluster.do(Browse("dead", 0, 10)))
+    assert "it was damaged before it was stored" in repr(cluster.do(Browse("dead", 0, 10)))
     (shown,) = messages_in(cluster.last_block, 1)
     assert (bytes(shown.body), decode_properties(shown.properties).binary) == (b"wron\xff", True)
     cluster.do(ChangeMessage("dead", 1, properties=b"\x80"))
