@@ -14,11 +14,13 @@ import time
 from pathlib import Path
 
 from tests.chaos.tools import run
-from tests.processes.nodes import EXIT_TIMEOUT_S, POLL_S
+from tests.processes.nodes import POLL_S
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
 """The shutdown flag that stops all writes immediately, including those of the file system's journal."""
+RELEASE_TIMEOUT_S = 60.0
+"""How long the threads of killed processes may keep a disk in use, on a busy machine."""
 _PAGE = 4096
 
 
@@ -47,7 +49,7 @@ class Disk:
 
     def unmount(self) -> None:
         """Unmount the disk, with retries because threads of a killed process may still have files open."""
-        deadline_s = time.monotonic() + EXIT_TIMEOUT_S
+        deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
         while True:
             try:
                 run("umount", str(self.place))
@@ -60,6 +62,11 @@ class Disk:
     def power_on(self) -> None:
         """Remount the disk, which discards everything that did not reach the image."""
         self.unmount()
+        # A killed process may still hold the failed file system in its mount namespace, and `mount` would reuse that.
+        deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
+        while run("losetup", "--associated", str(self.image)):
+            assert time.monotonic() < deadline_s, f"{self.image} is still in use"
+            time.sleep(POLL_S)
         self.mount()
 
     def destroy(self) -> None:
