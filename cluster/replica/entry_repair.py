@@ -6,7 +6,8 @@ lost only if every copy of it is damaged. The replica forgets no vote and no ent
 quorum.
 
 If every voter confirms that its copy is damaged or missing too, the entry is salvaged from those copies
-(`storage.database.salvage`). A voter that does not respond may have an intact copy, so the replica waits for it.
+(`storage.database.salvage`). A voter that does not respond may have an intact copy, so the replica waits for it. It
+waits for a learner only a few seconds, because a dead learner cannot be removed while the shard is not serving.
 """
 
 from __future__ import annotations
@@ -34,9 +35,11 @@ PASSES_MAX = 10
 this replica may catch up and learn that the entries are no longer needed.
 """
 
-
 SALVAGE_PASS = 2
 """The first pass without progress in which entries are salvaged, so that one failed read of a peer loses nothing."""
+
+SALVAGE_PASS_WITHOUT_LEARNER = 8
+"""The same while a learner is not connected."""
 
 
 def read_patches(holes: EntryRepair | None, request: PatchRequest) -> PatchResponse:
@@ -76,7 +79,7 @@ class EntryRepairer:
         """The peers' damaged copies of this batch, by peer and index."""
         self._connected: set[str] = set()
         self._voters: Set[str] = set()
-        """The other voters."""
+        self._members: Set[str] = set()
         self._number = self._passes = 0
         self.next_s = -inf
         """Monotonic time at which `step` must run even if no message arrives."""
@@ -94,9 +97,9 @@ class EntryRepairer:
                 self._damaged_copies[node] = {copy.entry: copy for copy in message.damaged}
                 self.next_s = now_s
 
-    def step(self, connected: Set[str], voters: Set[str], now_s: float) -> bool:
-        """Send the next request if it is due. Return whether all entries are repaired. `voters` are the other ones."""
-        self._voters = voters
+    def step(self, connected: Set[str], voters: Set[str], learners: Set[str], now_s: float) -> bool:
+        """Send the next request if it is due. Return whether all entries are repaired. The sets omit this replica."""
+        self._voters, self._members = voters, {*voters, *learners}
         if connected != self._connected:
             self._connected, self._passes = set(connected), 0
         if self.entries and now_s >= self.next_s:
@@ -120,7 +123,8 @@ class EntryRepairer:
 
     @property
     def _may_salvage(self) -> bool:
-        return self._voters <= self._connected and (self._passes >= SALVAGE_PASS or not self._voters)
+        first_pass = SALVAGE_PASS if self._members <= self._connected else SALVAGE_PASS_WITHOUT_LEARNER
+        return self._voters <= self._connected and (self._passes >= first_pass or not self._members)
 
     def _salvage_batch(self) -> None:
         """Salvage the entries of which every voter has sent a damaged copy."""

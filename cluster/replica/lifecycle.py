@@ -453,7 +453,8 @@ class Lifecycle:
                 return True
         repair = self._repair
         if isinstance(repair, EntryRepairer):
-            is_repaired = repair.step(replica.connected_peers, self._other_voters, now_s)
+            learners = replica.engine.membership.learners.keys() - {self._name}
+            is_repaired = repair.step(replica.connected_peers, self._other_voters, learners, now_s)
         else:
             is_repaired = repair is not None and repair.step(replica.connected_peers, now_s)
         if isinstance(repair, StateResync) and (is_repaired or repair.has_failed):

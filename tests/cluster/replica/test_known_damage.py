@@ -10,6 +10,7 @@ import pytest
 from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.damage import damages, flip, follower, is_healthy
 from tests.storage.harness import quick_directory
+from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair
 from trimaran.cluster.replica.known_damage.record import FILE
@@ -233,6 +234,25 @@ def test_message_is_not_given_up_while_a_replica_is_absent(
     cluster.start(absent)
     settle(cluster)
     assert (damaged_messages(cluster), receive(cluster)) == ({0}, BODIES)
+
+
+@pytest.mark.parametrize("cluster", ["ab"], indirect=True)
+@pytest.mark.parametrize(("returns_after_s", "expected"), [(3.0, BODIES), (20.0, WITHOUT_SECOND)])
+def test_only_voter_waits_a_while_for_the_intact_copy_of_a_learner(cluster, returns_after_s, expected) -> None:
+    voter, learner = cluster.leader, follower(cluster)
+    engine = cluster.replicas[voter].engine
+    cluster.lifecycles[voter].store.begin()
+    engine.change_membership(Membership(engine.membership.cluster, {voter: ""}, {learner: ""}))
+    cluster.lifecycles[voter].store.commit()
+    cluster.stop(learner)  # otherwise it is promoted again
+    cluster.run(0.5)
+    assert list(engine.membership.voters) == [voter]
+    flip(cluster.path(voter), MARKS[1])
+    cluster.scrub_now()
+    cluster.run(returns_after_s)
+    cluster.start(learner)
+    cluster.run_until(lambda: damages(cluster)[voter] == (1, 1) and cluster.replicas[voter].report().serving)
+    assert receive(cluster) == expected
 
 
 def test_message_is_not_given_up_for_a_peer_that_cannot_confirm_its_damage(
