@@ -63,24 +63,24 @@ async def get_readiness(request: web.Request) -> web.Response:
     """
     status, purpose = request.config_dict[CLIENT].status(), choice(request, "for", *PURPOSES)
     shard = status.shards[0]
-    troubles = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_troubles(request)
+    reasons = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_reasons(request)
     if purpose == "send" and shard.shortage is not None:
-        troubles.append(f"shard 0: {shard.shortage}")
+        reasons.append(f"shard 0: {shard.shortage}")
     # This is not a purpose, because earlier releases reject an unknown one, and one balancer checks both releases.
     is_for_traffic = purpose == "send" or (purpose == "all" and request.query.get("traffic") in _ENABLED)
     # Until shard 0 has caught up, the node may not know all its replicas.
-    if purpose == "rollout" or not (is_for_traffic or troubles):
-        troubles += _replica_troubles(request, status.node, purpose)
+    if purpose == "rollout" or not (is_for_traffic or reasons):
+        reasons += _replica_reasons(request, status.node, purpose)
     if request.config_dict[DRAIN].begun.is_set():
-        troubles.append("this node is stopping")
-    health = HealthOut("not ready" if troubles else "ready")
+        reasons.append("this node is stopping")
+    health = HealthOut("not ready" if reasons else "ready")
     if request.query.get("verbose") in _ENABLED:
-        health.troubles = troubles
+        health.troubles = reasons
         found = sort_by_severity(request.config_dict[CLIENT].problems())
         health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
         shown = status if await _may_see_cluster(request) else _anonymous(status)
         health.warnings, health.nodes = shown.warnings, shown.nodes
-    if not troubles:
+    if not reasons:
         return respond(request, health)
     health.outcome = "not_done"
     response = respond(request, health, 503)
@@ -88,21 +88,21 @@ async def get_readiness(request: web.Request) -> web.Response:
     return response
 
 
-def _replica_troubles(request: web.Request, node: str, purpose: str | None) -> list[str]:
+def _replica_reasons(request: web.Request, node: str, purpose: str | None) -> list[str]:
     """Return why the node's replicas of data shards fail the check for `purpose`."""
     router = router_of(request)
     missing, waiting = find_missing_data(router, node), list[str]()
     if purpose == "rollout":
-        waiting = [each.trouble for each in find_unready_replicas(router, node)]
+        waiting = [each.reason for each in find_unready_replicas(router, node)]
     elif purpose == "startup":
         waiting = request.config_dict[STARTUP].not_ready_reasons(find_unready_replicas(router, node))
         # This check also selects the pods that get traffic, so a shard that is lost everywhere must not fail it.
         missing = [each for each in missing if can_get_data(each, node)]
-    troubles = [each.trouble for each in missing]
-    return troubles + [reason for reason in waiting if not any(each.startswith(reason) for each in troubles)]
+    reasons = [each.reason for each in missing]
+    return reasons + [reason for reason in waiting if not any(each.startswith(reason) for each in reasons)]
 
 
-async def _seal_key_troubles(request: web.Request) -> list[str]:
+async def _seal_key_reasons(request: web.Request) -> list[str]:
     """Check the seal key now. The replica's report lags by a second, in which a new node must not appear ready."""
     cache = request.config_dict[KEYS]
     try:

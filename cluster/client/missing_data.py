@@ -23,7 +23,7 @@ FIND_LEADER_S = 5.0
 class MissingData(NamedTuple):
     """A replica that lacks data, or has not shown yet that it has all. `outage` is None if its shard has a leader."""
 
-    trouble: str
+    reason: str
     outage: Outage | None = None
     is_confirmed: bool = True
     """Whether the replica has reported so itself."""
@@ -38,8 +38,8 @@ def find_missing_data(router: ShardRouter, node: str) -> list[MissingData]:
 
 def _missing_data(router: ShardRouter, shard: int, name: str) -> MissingData | None:
     client, change = router.data_shards[shard], router.shard_map.change
-    trouble, last = client.unready_reason(name), router.own_history.latest.get(name)
-    if trouble is None:
+    reason, last = client.unready_reason(name), router.own_history.latest.get(name)
+    if reason is None:
         return None
     has_leader, state = client.leader_report() is not None, last and last.store_state
     is_confirmed = state not in (None, "intact", "behind")
@@ -56,10 +56,10 @@ def _missing_data(router: ShardRouter, shard: int, name: str) -> MissingData | N
     outage = None if has_leader else router.outage_of(shard)
     if outage is not None and is_confirmed and (others := [each for each in outage.holders if each != node_of(name)]):
         holders = ", ".join(others)
-        trouble += f": keep the data of {holders}, which may be the last copy"
+        reason += f": keep the data of {holders}, which may be the last copy"
         if outage.is_majority_lost:
-            trouble += f", and use trimaran recover --shard {shard} on {holders}"
-    return MissingData(f"shard {shard}: {trouble}", outage, is_confirmed)
+            reason += f", and use trimaran recover --shard {shard} on {holders}"
+    return MissingData(f"shard {shard}: {reason}", outage, is_confirmed)
 
 
 def can_get_data(missing: MissingData, node: str) -> bool:

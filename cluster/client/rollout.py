@@ -17,7 +17,7 @@ LEADERLESS_TIMEOUT_S = 120.0
 class UnreadyReplica(NamedTuple):
     """A replica that a rollout has to wait for."""
 
-    trouble: str
+    reason: str
     has_leader: bool = True
 
 
@@ -30,9 +30,9 @@ def find_unready_replicas(router: ShardRouter, node: str) -> list[UnreadyReplica
     if router.is_map_outdated:
         return [UnreadyReplica(READING_MAP)]
     return [
-        UnreadyReplica(f"shard {shard}: {trouble}", router.data_shards[shard].leader_report() is not None)
+        UnreadyReplica(f"shard {shard}: {reason}", router.data_shards[shard].leader_report() is not None)
         for shard, name in settled_on(router, node)
-        if (trouble := router.data_shards[shard].unready_reason(name)) is not None
+        if (reason := router.data_shards[shard].unready_reason(name)) is not None
     ]
 
 
@@ -65,6 +65,6 @@ class StartupGate:
         if self._began_s is None:
             self._began_s = self._monotonic()
         may_wait = self._monotonic() - self._began_s < LEADERLESS_TIMEOUT_S
-        reasons = [each.trouble for each in unready if each.has_leader or may_wait]
+        reasons = [each.reason for each in unready if each.has_leader or may_wait]
         self._is_open = not reasons
         return reasons

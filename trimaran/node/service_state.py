@@ -33,12 +33,12 @@ class ServiceState:
         if shard.trouble == NO_SHARD:
             return None
         missing = find_missing_data(self._router, status.node)
-        troubles = [shard.trouble] if shard.trouble else [each.trouble for each in missing]
+        reasons = [shard.trouble] if shard.trouble else [each.reason for each in missing]
         now_s = self._monotonic()
         if self._waiting_since_s is None or (not self._is_started and self._awaits_data(status)):
             self._waiting_since_s = now_s
-        self._is_started |= not troubles or now_s - self._waiting_since_s >= FIND_LEADER_S
-        return State(self._is_started, f"not ready: {'; '.join(troubles)}" if troubles else self._describe(status))
+        self._is_started |= not reasons or now_s - self._waiting_since_s >= FIND_LEADER_S
+        return State(self._is_started, f"not ready: {'; '.join(reasons)}" if reasons else self._describe(status))
 
     def _awaits_data(self, status: Status) -> bool:
         """Whether the node lacks data, and starting more nodes is not the way to get it."""
@@ -60,5 +60,5 @@ class ServiceState:
         role = "leader" if shard.leader == status.node else f"follower of {shard.leader}"
         led = [str(each.shard) for each in status.shards[1:] if each.leader == status.node]
         details = [f"leads data shards: {', '.join(led)}" if led else None, shard.shortage]
-        details += [each.trouble for each in find_unready_replicas(self._router, status.node)]
+        details += [each.reason for each in find_unready_replicas(self._router, status.node)]
         return "; ".join([f"ready: {role}", *filter(None, details)])
