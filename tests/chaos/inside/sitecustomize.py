@@ -17,7 +17,7 @@ _path = os.environ["TRIMARAN_CHAOS_CLOCK"]
 
 
 def _offset_s() -> int:
-    with open(_path) as file:
+    with open(_path, "rb", buffering=0) as file:
         return int(file.read())
 
 

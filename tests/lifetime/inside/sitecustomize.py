@@ -4,7 +4,9 @@ It runs at the start of every process of the release under test. A name that no 
 rename cannot silently restore the slow default.
 """
 
+import atexit
 import functools
+import gc
 import os
 import sys
 from importlib.machinery import PathFinder
@@ -87,3 +89,6 @@ class PatchingFinder:
 
 
 sys.meta_path.insert(0, PatchingFinder)
+# A run starts hundreds of commands, which would spend a fifth of their time scanning the objects of their imports.
+gc.set_threshold(200_000)
+atexit.register(gc.freeze)
