@@ -31,6 +31,7 @@ from pathlib import Path
 
 import msgspec
 
+from trimaran.storage.base.disk import sync_tree
 from trimaran.storage.base.private_files import ensure_private_folder, read_private_file, write_atomically
 
 FILE = "identity.json"
@@ -87,6 +88,9 @@ def new_cluster_id(data_ids: Mapping[str, str]) -> str:
 def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Identity:
     """Check that `directory` belongs to this node, or claim it if it is new. Raises `IdentityError`.
 
+    The directory is synced, because `tar`, `cp` and `rsync` leave a copy in the page cache. Otherwise a power cut could
+    destroy it together with writes that the node has acknowledged since.
+
     The shard checks whether the configured peers may differ from those of the first start, because it has the cluster's
     membership record.
     """
@@ -100,6 +104,7 @@ def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Ide
                     f"its data, delete {directory / STAGING}"
                 )
             write_atomically(path, msgspec.json.encode(initial_identity(node, peers)))
+        sync_tree(directory)
     except OSError as error:
         raise IdentityError(f"the data directory {directory} cannot be used: {error.strerror}") from error
     identity = read(directory)

@@ -74,6 +74,22 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
+def sync_tree(directory: Path) -> None:
+    """Make a directory and all files below it durable, except damaged stores and paths that this user cannot read."""
+    with suppress(FileNotFoundError, PermissionError):  # such as lost+found
+        for path in directory.iterdir():
+            if path.is_file():
+                _sync_file(path)
+            elif path.is_dir() and path.name != DAMAGED_FOLDER:
+                sync_tree(path)
+        sync_directory(directory)
+
+
+def _sync_file(path: Path) -> None:
+    with suppress(FileNotFoundError, PermissionError), path.open("rb") as file:
+        os.fsync(file.fileno())
+
+
 def set_aside(directory: Path, keeps_log: bool = False) -> None:
     """Move the store in `directory` to `damaged/`, so that it is empty when next opened. The store must be closed.
 

@@ -223,4 +223,8 @@ async def restore_stopped_copy(life: Life) -> None:
         await site.run(UNPACK, archive, on=machine, typed=re.search(r"name, (\w+), to confirm", unpacked)[1])
         traffic.roll_back(models)
         await site.start(machine)
+    if life.rng.random() < 0.5:  # before the kernel has written the unpacked files of its own accord
+        await traffic.progress()
+        machine.cut_power()
+        await site.start(machine)
     await grow_to(life, 3)
