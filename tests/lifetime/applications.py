@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from tests.lifetime.aws import ACCOUNT, REGION, Aws, decode_content, encode_attributes
+from tests.lifetime.aws import ACCOUNT, REGION, Aws, ExpiredReceipt, decode_content, encode_attributes
 from tests.lifetime.client import Client, encode
 from tests.lifetime.contents import KIB, TAG, Content, aws_content
 from tests.lifetime.model import Observed
@@ -200,10 +200,13 @@ class SqsWorker(Application):
             model.delivered(observed, began_s + UNCONFIRMED_LEASE_S, received_s)
             handles[observed.id] = each["ReceiptHandle"]
         for number, handle in handles.items():
-            await self._aws.call("sqs", "delete_message", queue.name, ReceiptHandle=handle)
+            try:
+                await self._aws.call("sqs", "delete_message", queue.name, ReceiptHandle=handle)
+            except ExpiredReceipt:
+                model.stale(number, queue.now_s())
             if model.messages[number].is_surely_leased(queue.now_s()):
                 del model.messages[number]
-            else:  # SQS does not report that a receipt was stale
+            else:  # a standard queue does not report a stale receipt, and an earlier attempt may have succeeded
                 model.messages[number].is_uncertain = True
 
 

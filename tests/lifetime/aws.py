@@ -17,6 +17,10 @@ REGION, ACCOUNT = "us-east-1", "000000000000"
 _CONFIG = Config(retries={"total_max_attempts": 1}, connect_timeout=2, read_timeout=REQUEST_TIMEOUT_S)
 
 
+class ExpiredReceipt(Violation):
+    """A FIFO queue has refused a receipt. That is correct if its lease may have ended."""
+
+
 def encode_attributes(content: Content) -> dict[str, Any]:
     return {name: {"DataType": "String", "StringValue": value} for name, value in content.attributes.items()}
 
@@ -42,7 +46,8 @@ class Aws:
                 pass
             except ClientError as error:
                 if error.response["ResponseMetadata"]["HTTPStatusCode"] < 500 and not site.are_disks_full:
-                    raise Violation(f"{service} {action} {queue}: {error}") from None
+                    kind = ExpiredReceipt if "receipt handle has expired" in str(error) else Violation
+                    raise kind(f"{service} {action} {queue}: {error}") from None
             else:
                 self._requests[service] += 1
                 return response

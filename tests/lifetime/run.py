@@ -121,9 +121,9 @@ class Run:
         await keep_backups_running(site)
         if plan.shards and not life.has_shards:
             await self._perform(PROCEDURES["enable_shards"].run)
-        disks_at = self._rng.randrange(plan.length)
-        for name in plan.procedures or ["replace_disks" if at == disks_at else "" for at in range(plan.length)]:
+        for name in plan.procedures or [""] * plan.length:
             await self._perform(PROCEDURES[name or self._choose()].run)
+        await self._wait_for_maintenance()
         self._report("draining")
         await life.traffic.drain()
         await site.run("trimaran scrub")
@@ -135,6 +135,18 @@ class Run:
 
         await until_none(is_unpruned, "the backup process prunes a point")  # each restore starts a new series
         self._watcher.check()
+
+    async def _wait_for_maintenance(self) -> None:
+        """Prolong a short life until it has had a compaction and a snapshot. Only a trimmed log needs a snapshot."""
+
+        async def has_no_compaction() -> bool:
+            if is_missing := not self._watcher.counts()["compactions"]:
+                await self._life.traffic.progress()
+            return is_missing
+
+        await until_none(has_no_compaction, "a log is compacted")
+        if not self._watcher.counts()["snapshots"]:
+            await self._perform(PROCEDURES["replace_disks"].run)
 
     def _choose(self) -> str:
         """Choose a procedure that applies now. One that the run has had already is less likely."""

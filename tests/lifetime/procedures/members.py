@@ -106,7 +106,7 @@ async def remove_node(life: Life) -> None:
     await site.run(SHOW, codes=(0, 1))  # 1 while a node is still catching up
 
 
-@procedure(weight=0)  # every run has it, because it makes the snapshots
+@procedure(weight=3)
 async def replace_disks(life: Life) -> None:
     """Replace one node's disk after another, each as soon as the previous node is ready."""
     site = life.site
