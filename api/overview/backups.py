@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from aiohttp import web
 
@@ -15,6 +15,13 @@ from trimaran.storage.operations.refusals import Refused
 MISSED_INTERVALS = 3
 """A backup is overdue after this many intervals without one. The alert TrimaranBackupOverdue uses the same number."""
 
+RESUME_REMEDY = "Check the queues, raise retention_ms where restored messages would expire, and resume the cluster."
+INCOMPLETE_RESTORE_REMEDY = (
+    "It can be resumed once every shard has a leader. If a node was started without a restore, or was restored without "
+    "the first node's --restore-id, no forced recovery is needed: stop all nodes, move their data aside, and restore "
+    "all of them again."
+)
+
 
 async def read_backup_status(request: web.Request) -> BackupStatus:
     """Read the status from this node's replica. It is empty below level 8. Raises `ClusterError`."""
@@ -22,16 +29,22 @@ async def read_backup_status(request: web.Request) -> BackupStatus:
     return BackupStatus() if isinstance(outcome, Refused) else outcome
 
 
-def backup_problems(status: BackupStatus, now_ms: int) -> Iterator[Finding]:
-    """Yield a finding if the cluster is paused, and one if a backup is overdue."""
+def _is_outage(found: Finding) -> bool:
+    return found.code == "no-majority" or (found.code.startswith("shard-") and found.code.endswith("-unavailable"))
+
+
+def backup_problems(status: BackupStatus, now_ms: int, others: Iterable[Finding]) -> Iterator[Finding]:
+    """Yield a finding if the cluster is paused, and one if a backup is overdue. `others` are the known problems."""
     restore, backup = status.restore, status.backup
     if restore is not None and restore.is_paused:
         what = (
             f"The cluster was restored to {timestamp(restore.restored_to_ms)} and is paused: "
             "messages cannot be sent or received"
         )
-        remedy = "Check the queues, raise retention_ms where restored messages would expire, and resume the cluster."
-        yield Finding("cluster-paused", "critical", what, remedy, "trimaran cluster resume")
+        if any(map(_is_outage, others)):
+            yield Finding("cluster-paused", "critical", what, INCOMPLETE_RESTORE_REMEDY)
+        else:
+            yield Finding("cluster-paused", "critical", what, RESUME_REMEDY, "trimaran cluster resume")
     if backup is not None and backup.every_ms:
         overdue_ms = backup.at_ms + MISSED_INTERVALS * backup.every_ms
         if now_ms > overdue_ms:

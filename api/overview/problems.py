@@ -255,7 +255,8 @@ async def find_problems(request: web.Request) -> Problems:
         backup_status = await read_backup_status(request)
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
-    problems = Problems([*request.config_dict[CLIENT].problems(), *backup_problems(backup_status, now_ms)])
+    cluster_problems = request.config_dict[CLIENT].problems()
+    problems = Problems([*cluster_problems, *backup_problems(backup_status, now_ms, cluster_problems)])
     problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
     found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)
     async for batch in in_batches(chain(found, stuck.findings())):

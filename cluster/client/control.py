@@ -140,9 +140,13 @@ class ControlClient:
         if self._links.is_isolated:
             raise ClusterError("not_done", NO_MAJORITY)
 
-    def _raise_if_removed(self) -> None:
+    @property
+    def _is_removed(self) -> bool:
         own = self._links.own.report
-        if own is not None and own.is_removed:
+        return own is not None and own.is_removed
+
+    def _raise_if_removed(self) -> None:
+        if self._is_removed:
             raise ClusterError("not_done", f"{self._node} was removed from the cluster")
 
     @property
@@ -206,7 +210,7 @@ class ControlClient:
         explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
         reports, shard = self.reports_by_node(), status.shards[0]
         found = find_problems(status.nodes, shard, reports, has_shards=len(status.shards) > 1)
-        if (own := self._links.own.report) is not None and own.is_removed:
+        if self._is_removed:
             what = f"{self._node} was removed from the cluster, and refuses all requests"
             remedy = "Stop it, and point clients and load balancers at the other nodes."
             found = iter([Finding("node-removed", "critical", what, remedy, node=self._node)])

@@ -16,6 +16,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from trimaran.cluster.network.admission import foreign_gateway
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, SILENCE_S
 from trimaran.cluster.network.redial import keep_dialling
@@ -37,7 +38,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
     report_decoder,
 )
-from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.levels import LEVEL_MAX
 
@@ -263,6 +264,7 @@ class Links:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
             return str(error)
+        has_cluster = self._has_cluster
         connection.send(HELLO, msgspec.json.encode(self._hello()))
         try:
             await self._wait_until_lost(name, connection, lost)
@@ -271,7 +273,18 @@ class Links:
             link.connection = link.report = None
             self._choose_leader()
         self._on_lost(name, link)
+        if has_cluster and refused == foreign_gateway(self._node, name):
+            return (
+                f"{self._node} and {node_of(name)} belong to different clusters: check that each has its own disk "
+                "mounted, and delete no data"
+            )
         return refused or connection.cause
+
+    @property
+    def _has_cluster(self) -> bool:
+        """Whether this node has data, so that `cluster` is the ID of a founded cluster."""
+        state = self.own.report and self.own.report.store_state
+        return self.shard > 0 or state in ("intact", "behind", "damaged", "partial")
 
     async def _wait_until_lost(self, name: str, connection: Connection, lost: asyncio.Event) -> None:
         """Wait until the connection is lost. Close it if it goes silent, because replicas report continually.

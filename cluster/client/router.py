@@ -392,6 +392,8 @@ class ShardRouter(ClusterClient):
 
     def _find_problems(self, status: Status) -> list[Finding]:
         found = super()._find_problems(status)
+        if self._is_removed:  # the members refuse this node, so every shard looks as if it had no leader
+            return found
         found += find_shard_problems(status, self.shard_map, self._shard_reports(), self._removed_holders())
         if self.is_reading_first_map:
             what, remedy = f"{self._node}: {READING_MAP}", "Do not stop another node meanwhile."

@@ -95,6 +95,14 @@ def wrong_shard(actual: int, expected: int) -> str:
     return f"this is shard {actual}, not {expected}"
 
 
+def foreign_gateway(node: str, replica: str) -> str:
+    """Return the reason to refuse a gateway with another cluster ID. Its hello does not say whether its node is blank.
+
+    The gateway knows that, and compares this text to replace it with the exact cause.
+    """
+    return f"{node} is empty and has found no leader yet, or is in a different cluster from {replica}"
+
+
 def _too_old(name: str, level_max: int, level: int) -> Refusal:
     return Refusal(
         f"the cluster is at level {level}, and the release of {name} supports levels up to {level_max}: install the "
@@ -123,9 +131,7 @@ def _refuse_other_cluster(hello: Hello, local: LocalView) -> Refusal:
     if hello.role == "gateway":
         if local.is_blank:
             return Refusal(f"{local.node} is empty, and has not found a leader to join yet")
-        return Refusal(
-            f"{hello.name} is empty and has found no leader yet, or is in a different cluster from {local.node}"
-        )
+        return Refusal(foreign_gateway(hello.name, local.node))
     if hello.name in local.removed:
         return Refusal(
             f"{hello.name} is in a different cluster from {local.node}; if it was left behind when this cluster "

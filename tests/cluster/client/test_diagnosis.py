@@ -171,6 +171,12 @@ async def test_removed_node_says_so(router: OfflineRouter) -> None:
     assert only(router).code == "node-removed"
 
 
+async def test_removed_node_does_not_advise_recovering_its_outdated_replicas(router: OfflineRouter) -> None:
+    router.lose_majority(1, "n1.1.1")
+    router.report("n1", **LEADERLESS, is_removed=True)
+    assert [each.code for each in router.problems()] == ["node-removed"]
+
+
 @pytest.mark.parametrize("shard", [0, 1])
 @pytest.mark.parametrize("size_limit", [None, 64 << 20])
 async def test_full_store_is_critical_and_names_its_limit(

@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
@@ -29,7 +30,7 @@ from trimaran.cluster.network.wire import (
     control_request_decoder,
     hello_decoder,
 )
-from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.raft.membership import ChangeRefusedError, Membership
 from trimaran.storage.operations.queues import PurgeQueue
 
 
@@ -218,3 +219,17 @@ async def test_rejected_gateway_reports_the_reason_and_backs_off(
     assert response == [("n2", "n1 is not welcome here")]
     troubles = {node.name: node.trouble for node in client.status().nodes if not node.reachable}
     assert troubles == {"n2": "n1 is not welcome here"}
+
+
+@pytest.mark.parametrize(("store_state", "is_empty"), [("intact", False), ("partial", False), ("new", True)])
+async def test_node_with_data_of_another_cluster_is_not_called_empty(
+    members: list[Member], client: ClusterClient, store_state: str, is_empty: bool
+) -> None:
+    one, two, *_ = members
+    other_cluster = LocalView("n2", 0, False, Membership("other", {"n1": "one:1", "n2": "two:1"}), (), ())
+    two.refuses = (REFUSED, refuse(Hello(VERSION, "c", 0, "gateway", "n1"), other_cluster).detail)
+    one.report = msgspec.structs.replace(one.report, store_state=store_state)
+    one.say(one, two)
+    await two.until(lambda: len(two.hellos) > 1)
+    (remedy,) = [each.remedy for each in client.problems() if each.code == "no-majority"]
+    assert ("n1 is empty" in remedy, "n1 and n2 belong to different clusters" in remedy) == (is_empty, not is_empty)

@@ -101,3 +101,13 @@ async def test_registration_reaches_a_shard_that_the_gateway_has_only_heard_of(s
     await router.submit(put, timeout_ms=1000)
     assert put in router.states[3].asked
     router.adopt(MAP)
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+async def test_restore_that_lacks_a_majority_points_to_the_restore_id(sharded: Sharded, shard: int) -> None:
+    node, router = sharded
+    assert "--restore-id" not in (await problems(node))["cluster-paused"]["remedy"]
+    router.lose_majority(shard, REPLICAS[shard][0])
+    paused = (await problems(node))["cluster-paused"]
+    assert "--restore-id" in paused["remedy"]
+    assert not paused.get("command"), "a resume would fail"
