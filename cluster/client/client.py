@@ -38,6 +38,7 @@ from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
+from trimaran.cluster.runtime.process import forever
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
@@ -127,18 +128,23 @@ class ClusterClient(ControlClient):
         self._merging = Merging(self._schedule_flush)
         self._deadlines = Deadlines(self._time_out)
         self._release_tasks: set[asyncio.Task[None]] = set()
+        self._tls = tls
+        self._tls_watchers: list[asyncio.Task[None]] = []
         self._submit_release: Submit | None = None
         """Submits the release of messages instead of `submit`, in case their queue has moved to another shard."""
 
     async def start(self) -> None:
-        """Start connecting to the replicas."""
+        """Start connecting to the replicas, and watching the certificates, whose problems this client reports."""
         self._links.start()
+        if self._tls is not None:
+            self._tls_watchers.append(forever(self._tls.watch()))
 
     async def close(self) -> None:
         """Close every connection. Requests in flight fail with `ClusterError`."""
-        for task in self._release_tasks:
+        tasks = [*self._release_tasks, *self._tls_watchers]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._release_tasks, self._links.close(), return_exceptions=True)
+        await asyncio.gather(*tasks, self._links.close(), return_exceptions=True)
         self._fail_all("this gateway is stopping")
 
     @property

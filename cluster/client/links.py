@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from trimaran.cluster.network.admission import foreign_gateway
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, SILENCE_S
+from trimaran.cluster.network.peers import CLOSED_BEFORE_HELLO, DISCONNECT_AFTER_S, SILENCE_S
 from trimaran.cluster.network.redial import keep_dialling
 from trimaran.cluster.network.sockets import dial
 from trimaran.cluster.network.tls import Tls
@@ -278,7 +278,7 @@ class Links:
                 f"{self._node} and {node_of(name)} belong to different clusters: check that each has its own disk "
                 "mounted, and delete no data"
             )
-        return refused or connection.cause
+        return refused or connection.cause or (CLOSED_BEFORE_HELLO if connection.peer is None else "")
 
     @property
     def _has_cluster(self) -> bool:

@@ -6,11 +6,13 @@ only as the step after starting whatever can be started.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from trimaran.cluster.client.status import NodeStatus
 from trimaran.cluster.network.wire import Report, StoreState
+from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.readiness import NO_LEADER
 
 _CANNOT_VOTE: tuple[StoreState, ...] = ("partial", "empty", "new", "unusable")
@@ -29,6 +31,8 @@ class Outage(NamedTuple):
     """The state of each other voter's store."""
     cut_off: list[str]
     """The voters that are reachable from here, but are not connected to a majority."""
+    unreachable_leader: str | None = None
+    """A voter that cannot be reached from here, although enough others follow it."""
 
     @classmethod
     def of(
@@ -47,12 +51,15 @@ class Outage(NamedTuple):
                 states |= dict.fromkeys(report.blank_peers, "new")
                 states |= dict.fromkeys(report.initialized_peers if report.store_state == "new" else (), "intact")
         states |= {name: _store_state(report) for name, report in current.items()}
+        down = [each.name for each in voters if each.name not in states]
+        followers = Counter(node_of(report.leader) for report in current.values() if report and report.leader)
         return cls(
             shard,
             voters,
-            [each.name for each in voters if each.name not in states],
+            down,
             {each.name: states[each.name] for each in voters if each.name in states},
             [name for name, report in current.items() if report is not None and not report.has_quorum],
+            next((name for name in down if followers[name] >= max(1, len(voters) // 2)), None),
         )
 
     def _in(self, *states: StoreState) -> list[str]:
@@ -129,13 +136,18 @@ class Outage(NamedTuple):
         ]
 
     def _election(self) -> list[str]:
+        port = "shard ports" if self.shard else "Raft ports"
+        if leader := self.unreachable_leader:
+            return [
+                f"The other replicas follow {leader}. If it is running, send requests to another node, and check the "
+                f"addresses, certificates and {port} of this node and of {leader}, and both logs for peer errors."
+            ]
         steps = [
             f"{each.name}: {each.trouble}."
             for each in self.voters
             if each.reachable and each.not_ready_reason not in (None, NO_LEADER)
         ]
         if self.cut_off:
-            port = "shard ports" if self.shard else "Raft ports"
             steps.append(
                 f"The replicas on {_list(self.cut_off)} cannot reach a majority: check the nodes' addresses, "
                 f"certificates and {port}, and their logs for peer errors."

@@ -140,6 +140,8 @@ def _no_leader(outage: Outage, has_shards: bool) -> Finding:
         what = f"{cause}: messages cannot be sent or received until {outage.missing_votes} more can be reached"
         return Finding("no-majority", "critical", what, remedy)
     what = f"There is no leader, {f'and {cause}' if cause else 'although all nodes are reachable'}"
+    if outage.unreachable_leader:
+        what = f"The leader {outage.unreachable_leader} cannot be reached from this node"
     return Finding("no-leader", "critical", f"{what}: messages cannot be sent or received", remedy)
 
 

@@ -79,7 +79,7 @@ class ShardRouter(ClusterClient):
     ) -> None:
         """See `ClusterClient`. The sockets of this node's other replicas are in the same folder as `own`."""
         super().__init__(node, own, tls, certificates)
-        self._own, self._tls = own, tls
+        self._own = own
         self.layout = Layout()
         """The latest known map, with the addresses of the nodes."""
         self.routes = Routes(())

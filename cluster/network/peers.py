@@ -34,6 +34,9 @@ SILENCE_S = 0.5
 DISCONNECT_AFTER_S = 3.0
 """A connection that has been silent for this long is assumed dead, and is closed and redialled."""
 
+CLOSED_BEFORE_HELLO = "the peer closed the connection; check its log"
+"""The cause that a dialler reports if it gets no hello, for example because its certificate was rejected."""
+
 _log = structlog.get_logger()
 
 
@@ -232,7 +235,7 @@ class Peers:
 
         def on_lost(connection: Connection) -> None:
             if not handshake.done():
-                handshake.set_result(connection.cause or "the peer closed the connection; check its log")
+                handshake.set_result(connection.cause or CLOSED_BEFORE_HELLO)
             lost.set()
 
         connection = Connection(on_frame, on_lost)

@@ -49,7 +49,7 @@ class TlsCluster(Cluster):
 
     async def told(self, name: str, event: str, times: int = 1) -> None:
         async def has() -> bool:
-            return sum(line["event"] == event for line in self.log(name)) >= times
+            return sum((line["event"], line.get("process")) == (event, "shard-0") for line in self.log(name)) >= times
 
         await eventually(has, f"{name} tells {times} times: {event}")
 

@@ -155,6 +155,15 @@ async def test_missing_leader_is_critical_although_a_majority_is_reachable(route
     assert only(router).what.startswith("There is no leader, and n4 is unreachable")
 
 
+async def test_leader_that_only_the_other_nodes_reach_is_not_taken_for_an_election(router: OfflineRouter) -> None:
+    router.report_all(0, leader="n4", serving=False)
+    router.stop("n4")
+    router.report("n1", **LEADERLESS)
+    found = only(router)
+    assert found.what.startswith("The leader n4 cannot be reached from this node")
+    assert "certificates" in found.remedy
+
+
 async def test_leader_that_accepts_no_requests_is_reported(router: OfflineRouter) -> None:
     router.report("n1", serving=False, trouble="the replicas have not agreed")
     assert "the replicas have not agreed" in only(router).remedy

@@ -42,7 +42,7 @@ class Member:
         self.gateways: list[Connection] = []
         self.hellos: list[Hello] = []
         self.asked: list[MemberChangeRequest] = []
-        self.answers = True
+        self.answers, self.hangs_up = True, False
         self.refuses: tuple[int, str] | None = None
         self.response = MemberChangeResponse(0)
         self.report = Report(name, None, 0, 1, 1, False, True, None, "c")
@@ -62,6 +62,10 @@ class Member:
     def on_frame(self, connection: Connection, kind: int, payload: memoryview) -> None:
         if kind == HELLO:
             self.hellos.append(hello_decoder.decode(payload))
+            if self.hangs_up:
+                connection.close()
+                self.notify()
+                return
             if self.refuses is not None:
                 connection.refuse(self.refuses[1], self.refuses[0])
                 self.notify()
@@ -233,3 +237,15 @@ async def test_node_with_data_of_another_cluster_is_not_called_empty(
     await two.until(lambda: len(two.hellos) > 1)
     (remedy,) = [each.remedy for each in client.problems() if each.code == "no-majority"]
     assert ("n1 is empty" in remedy, "n1 and n2 belong to different clusters" in remedy) == (is_empty, not is_empty)
+
+
+async def test_gateway_reports_a_peer_that_closes_before_its_hello(
+    members: list[Member], client: ClusterClient
+) -> None:
+    """With TLS 1.3, this is all that a node sees of a peer that rejects its certificate."""
+    one, two, *_ = members
+    two.hangs_up = True
+    one.say(one, two)
+    await two.until(lambda: len(two.hellos) > 1)
+    troubles = {node.name: node.trouble for node in client.status().nodes if not node.reachable}
+    assert troubles == {"n2": "the peer closed the connection; check its log"}
