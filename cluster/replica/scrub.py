@@ -11,7 +11,8 @@ A *pass* reads everything once, at a limited rate. It starts every `interval_ms`
 
 A replica that finds a bad checksum marks itself as damaged. Among digests, the one that a majority of the voters has is
 correct, and a replica with a different one concludes that it must be repaired (`cluster.replica.reset`). Without a
-majority no replica is repaired, and every replica reports the disagreement.
+majority no replica is repaired, and every replica reports the disagreement. A replica that is known to be damaged has
+no vote. Otherwise two that wait for the third one's state, after a migration or in a resync, could outvote it.
 
     marker entry   = kind u8 | pass_ms u64 | key       pass_ms: the cluster time at which the pass started
     meta "scrub"   = pass_ms u64 | key                 the last applied marker, from which a new leader continues
@@ -146,8 +147,8 @@ class Scrub:
     ) -> None:
         """Load the last marker from the store.
 
-        Digests are sent to the `connected()` replicas. Only the digests of `voters()` count, and the leader does not
-        wait for those of `damaged_nodes()`.
+        Digests are sent to the `connected()` replicas. Only the digests of `voters()` count. Those of
+        `damaged_nodes()` are neither awaited nor recorded.
         """
         self._name, self._store, self._settings, self.counters = name, store, settings, counters
         self._voters, self._connected, self._damaged_nodes = voters, connected, damaged_nodes
@@ -244,7 +245,7 @@ class Scrub:
         self.counters.bytes += digested.bytes
         if index == self._marker_index:
             self._digested = digested
-        if digested is _UNREADABLE:
+        if digested is _UNREADABLE or self._name in self._damaged_nodes():
             return
         self._vote(index, pass_ms, self._name, digested.digest, now_s)
         for node in self._connected() if index in self._votes else ():  # otherwise the marker is too old to compare
@@ -285,7 +286,7 @@ class Scrub:
 
     def on_digest(self, node: str, message: Digest, now_s: float) -> None:
         """Record the digest of another replica."""
-        if message.format <= FORMAT_MAX:
+        if message.format <= FORMAT_MAX and node not in self._damaged_nodes():  # release 0.2.0 still sends its digest
             self._vote(message.index, message.pass_ms, node, message.digest, now_s)
 
     def _send_digest(self, node: str, index: int) -> None:

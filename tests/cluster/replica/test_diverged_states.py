@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.damage import is_healthy
@@ -11,6 +12,7 @@ from tests.storage.harness import quick_directory, tick
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import migration
+from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.recovery import Survivor, SurvivorShard
 from trimaran.cluster.replica.side_files import read_damage_record
 from trimaran.storage import keys, machine, records
@@ -84,6 +86,40 @@ def test_migration_keeps_the_most_advanced_state_and_never_serves_another(cluste
     assert surviving_states(cluster) == {5}
     assert repairs(cluster) == {name: int(index != 5) for name, index in zip(cluster.names, indexes, strict=True)}
     check_all_messages_on(cluster, "b")
+
+
+def scrub_before_any_repair(cluster):
+    """Let a pass overtake the repairs, which in a real cluster wait for the next polling round."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Health, "may_resync", False)
+        patch.setattr(Health, "is_reset_approved", False)
+        cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
+        cluster.run(1.0)
+        cluster.scrub_now()
+        cluster.run(1.0)
+
+
+@pytest.mark.parametrize("indexes", [(4, 4, 5), (5, 5, 4)])
+def test_first_scrub_after_a_migration_ignores_the_states_that_were_not_adopted(cluster, indexes):
+    migrate(cluster, **dict(zip(cluster.names, indexes, strict=True)))
+    with capture_logs() as logs:
+        cluster.start()
+        scrub_before_any_repair(cluster)
+        cluster.run_until(lambda: is_healthy(cluster), 60)
+    assert surviving_states(cluster) == {5}
+    assert [each["event"] for each in logs if each["log_level"] in ("error", "critical")] == []
+    assert cluster.lifecycles[cluster.names[indexes.index(5)]].counters.passes == 1
+
+
+def test_scrub_during_a_resync_does_not_outvote_its_source(cluster):
+    diverge(cluster, "c", PutQueue("at-5", QueueSettings()))
+    cluster.start()
+    cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
+    for name in "ab":
+        cluster.lifecycles[name].resync("c")
+    scrub_before_any_repair(cluster)
+    cluster.run_until(lambda: repairs(cluster) == {"a": 1, "b": 1, "c": 0} and is_healthy(cluster), 60)
+    assert surviving_states(cluster) == {5}
 
 
 def test_migration_waits_briefly_for_a_member_that_starts_late(cluster):
