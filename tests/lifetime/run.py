@@ -16,7 +16,7 @@ from tests.lifetime.client import Client
 from tests.lifetime.procedures import PROCEDURES, Life
 from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
 from tests.lifetime.procedures.deploy import deploy
-from tests.lifetime.procedures.upgrades import upgrade_from_format_2, upgrade_rolling
+from tests.lifetime.procedures.upgrades import upgrade_rolling, upgrade_with_outage
 from tests.lifetime.site import Site
 from tests.lifetime.traffic import Traffic
 from tests.lifetime.violation import Violation, until_none
@@ -117,7 +117,8 @@ class Run:
         if first is not None:
             if plan.shards and (first.level or 0) >= FIRST_SHARDED_LEVEL:
                 await self._perform(PROCEDURES["enable_shards"].run)
-            await self._perform(upgrade_rolling if first.rolling_upgrade else upgrade_from_format_2)
+            is_rolling = first.rolling_upgrade and random.Random(f"upgrade/{plan.seed}").random() < 0.7
+            await self._perform(upgrade_rolling if is_rolling else upgrade_with_outage)
         await keep_backups_running(site)
         if plan.shards and not life.has_shards:
             await self._perform(PROCEDURES["enable_shards"].run)

@@ -21,6 +21,8 @@ SETTINGS = {
     "room_reserve_bytes": 32 * MIB,  # every release knows this name
     "scrub_interval_ms": 10_000,
 }
+EARLIER_RESERVE_BYTES = 16 * MIB
+"""The smallest allowed. It keeps earlier releases from compacting, in which they take an empty body for damage."""
 EXAMPLE_NODES = "n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
 
 
@@ -39,6 +41,12 @@ def adapt_settings(site: Site, machine: Machine) -> None:
         machine.configure(https=None, plain_http=True)
     if not site.has_ca:
         machine.configure(tls=None)
+
+
+def install(site: Site, machine: Machine, earlier: Checkout | None = None) -> None:
+    """Install the release under test, or an earlier one."""
+    machine.install(earlier or site.release, is_under_test=earlier is None)
+    machine.configure(**SETTINGS | ({"room_reserve_bytes": EARLIER_RESERVE_BYTES} if earlier else {}))
 
 
 async def copy_files(site: Site, machine: Machine) -> None:
@@ -66,7 +74,7 @@ async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool
     """Deploy the release under test, or an earlier release that is to be upgraded."""
     await prepare_cluster(site)
     for machine in site.members if release else ():
-        machine.install(release, is_under_test=False)
+        install(site, machine, release)
         machine.configure(raft=machine.raft, http=f"0.0.0.0:{HTTP_PORT}")  # older releases do not know `*`
         if not knows_plain_http:
             machine.configure(plain_http=None)

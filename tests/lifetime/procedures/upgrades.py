@@ -2,6 +2,7 @@
 
 from tests.lifetime.machine import Machine
 from tests.lifetime.manual import commands, follows
+from tests.lifetime.procedures.deploy import install
 from tests.lifetime.procedures.life import Life
 from tests.releases.checkout import Checkout
 
@@ -18,7 +19,7 @@ async def _switch(life: Life, machine: Machine, release: Checkout | None) -> Non
     site = life.site
     await site.run(MAY_STOP, {"n2": machine.name})
     await site.stop(machine)
-    machine.install(release or site.release, is_under_test=release is None)
+    install(site, machine, release)
     await site.start(machine)
     await site.ready(machine, query="" if release else "?for=rollout")
 
@@ -41,14 +42,16 @@ async def upgrade_rolling(life: Life) -> None:
     site.is_upgraded = True
 
 
-async def upgrade_from_format_2(life: Life) -> None:
+async def upgrade_with_outage(life: Life) -> None:
+    """Stop all nodes at once, which is the only way from store format 2."""
     site = life.site
     async with life.traffic.paused():
         await site.stop(*site.members)
         site.pass_days(life.rng.choice((0, 0, 5)))
         for machine in site.members:
-            machine.install(site.release, is_under_test=True)
-            machine.configure(plain_http=True)
+            install(site, machine)
+            if not site.has_https:
+                machine.configure(plain_http=True)
         await site.start(*site.members)
     await life.traffic.progress()  # the operator watches the cluster before finishing
     await site.run(FINISH)
