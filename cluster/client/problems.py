@@ -150,12 +150,14 @@ def _find_unusable_leader(
 ) -> Iterator[Finding]:
     """This node's replica knows a leader, but this gateway knows none that accepts requests."""
     leader = next((node for node in nodes if node.name == shard.leader), None)
-    if leader is not None and (leader.name in reports or leader.trouble is not None):
+    unreachable = list(_find_unreachable(nodes, shard))
+    is_explained = any(found.code == "no-majority" for found in unreachable)
+    if leader is not None and not is_explained and (leader.name in reports or leader.trouble is not None):
         state = "does not accept requests" if leader.reachable else "cannot be reached from this node"
         what = f"The leader {leader.name} {state}: messages cannot be sent or received"
         cause = f"{leader.name}: {leader.trouble}. " if leader.trouble else ""
         yield Finding("no-leader", "critical", what, f"{cause}If this persists, check the log of {leader.name}.")
-    yield from _find_unreachable(nodes, shard)
+    yield from unreachable
 
 
 def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:

@@ -164,6 +164,12 @@ async def test_leader_that_only_the_other_nodes_reach_is_not_taken_for_an_electi
     assert "certificates" in found.remedy
 
 
+async def test_leader_that_has_just_lost_its_majority_is_not_blamed(router: OfflineRouter) -> None:
+    router.stop("n2", "n3", "n4")
+    router.report("n1", leader="n1", serving=False, has_quorum=False)
+    assert [each.code for each in router.problems() if not each.code.startswith("shard-")] == ["no-majority"]
+
+
 async def test_leader_that_accepts_no_requests_is_reported(router: OfflineRouter) -> None:
     router.report("n1", serving=False, trouble="the replicas have not agreed")
     assert "the replicas have not agreed" in only(router).remedy
