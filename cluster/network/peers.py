@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from math import inf
 
 import msgspec
 import structlog
@@ -30,9 +31,9 @@ PING_S = 0.125
 more frequent, so only followers ping each other.
 """
 SILENCE_S = 0.5
-"""A replica that has been silent for this long counts as unreachable."""
+"""A replica that has been silent for this long counts as unreachable, unless the election timeout allows more."""
 DISCONNECT_AFTER_S = 3.0
-"""A connection that has been silent for this long is assumed dead, and is closed and redialled."""
+"""A connection is assumed dead and is redialled after this much silence, or after twice the allowed silence."""
 
 CLOSED_BEFORE_HELLO = "the peer closed the connection; check its log"
 """The cause that a dialler reports if it gets no hello, for example because its certificate was rejected."""
@@ -53,6 +54,7 @@ class Peers:
         disconnected: Callable[[str], None],
         tls: Tls | None = None,
         locate: Callable[[str, Sequence[str]], Sequence[str]] = lambda name, known: known,
+        silence_s: float = 0.0,
     ) -> None:
         """Start without any connections.
 
@@ -60,10 +62,12 @@ class Peers:
         `removed(reason)` is called when a member reports that this replica was removed. `connected(hello)` and
         `disconnected(name)` are called when sending to a replica becomes possible and impossible.
         `locate(name, known)` is called before each attempt to connect, and may add to a replica's known addresses.
+        `silence_s` raises `SILENCE_S`. Without it, a stall that is too short for an election would fail requests.
         """
         self._hello, self._welcome, self._removed = hello, welcome, removed
         self._connected, self._disconnected, self._tls = connected, disconnected, tls
         self._locate = locate
+        self._silence_s = max(SILENCE_S, silence_s)
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._unknown_members: set[str] = set()
         self._dialled: dict[str, Connection] = {}
@@ -145,7 +149,7 @@ class Peers:
 
     def reachable(self, node: str) -> bool:
         """Return whether `node` is connected and has sent something recently."""
-        return node in self._dialled and time.monotonic() - self._heard_s.get(node, -SILENCE_S) < SILENCE_S
+        return node in self._dialled and time.monotonic() - self._heard_s.get(node, -inf) < self._silence_s
 
     def reached(self) -> list[str]:
         """Return the names of all reachable replicas."""
@@ -269,13 +273,14 @@ class Peers:
         return ""
 
     async def _ping(self) -> None:
+        timeout_s = max(DISCONNECT_AFTER_S, 2 * self._silence_s)
         while True:
             await sleep_until_aligned(PING_S)
             now_s, sent_to, self._sent_to = time.monotonic(), self._sent_to, set()
             for name, connection in list(self._dialled.items()):
                 if name not in sent_to:
                     connection.send(PING)
-                if now_s - self._heard_s.get(name, now_s) > DISCONNECT_AFTER_S:
-                    _log.warning("replica timed out; reconnecting", peer=name, silent_s=DISCONNECT_AFTER_S)
+                if now_s - self._heard_s.get(name, now_s) > timeout_s:
+                    _log.warning("replica timed out; reconnecting", peer=name, silent_s=round(timeout_s, 1))
                     self._heard_s[name] = now_s
                     connection.close()

@@ -16,7 +16,7 @@ import pytest
 import pytest_asyncio
 
 from tests.chaos.load import Load, LoadProfile
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
+from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, Cluster, eventually
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 
 pytestmark = pytest.mark.processes
@@ -60,6 +60,18 @@ async def test_failover_under_load_fails_no_request_on_other_nodes(cluster: Clus
     await progress(load, 200)
     await load.finish()
     assert not load.history.failures
+
+
+async def test_long_election_timeout_lets_requests_wait_for_stalled_followers(tmp_path: Path) -> None:
+    async with Cluster(tmp_path, extra=LONG_TIMEOUTS) as cluster:
+        leader = await cluster.leader()
+        began_s = time.monotonic()
+        await cluster.ok(leader, "PUT", "/v1/queues/q", {})  # a follower was heard after `began_s`
+        for name in cluster.nodes.keys() - {leader}:
+            cluster.nodes[name].signal(signal.SIGSTOP)
+        status, _ = await cluster.call(leader, "POST", "/v1/queues/q/messages", {"body": ""})
+        assert status == 503
+        assert time.monotonic() - began_s > 2.9, "the election timeout is 3 s, and a heartbeat is sent every 0.1 s"
 
 
 async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:

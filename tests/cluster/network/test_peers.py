@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -85,7 +86,7 @@ class Other:
 class Mine:
     """The `Peers` of replica n1, and the callbacks that it made, in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, silence_s: float = 0.0) -> None:
         self.told: asyncio.Queue[str] = asyncio.Queue()
         self.unwelcome = ""
         self.peers = Peers(
@@ -94,6 +95,7 @@ class Mine:
             removed=lambda words: self.told.put_nowait(f"removed: {words}"),
             connected=lambda hello: self.told.put_nowait(f"+{hello.name}"),
             disconnected=lambda name: self.told.put_nowait(f"-{name}"),
+            silence_s=silence_s,
         )
 
     def welcome(self, hello: Hello) -> str:
@@ -146,6 +148,35 @@ async def test_message_replaces_one_ping(other: Other, monkeypatch: pytest.Monke
             beats.put_nowait(None)
             beats.put_nowait(None)
             assert [await other.kinds.get(), await other.kinds.get()] == [RAFT, PING]
+    await mine.peers.close()
+
+
+@pytest.mark.parametrize(
+    ("silence_s", "unreachable_s", "closed_s"), [(0.0, 0.5, 3.0), (1.0, 1.0, 3.0), (4.0, 4.0, 8.0)]
+)
+async def test_silent_peer_becomes_unreachable_and_is_then_disconnected(
+    other: Other, monkeypatch: pytest.MonkeyPatch, silence_s: float, unreachable_s: float, closed_s: float
+) -> None:
+    beats, mine, clock = asyncio.Queue[None](), Mine(silence_s), SimpleNamespace(now_s=0.0)
+    monkeypatch.setattr(peers, "sleep_until_aligned", lambda period_s: beats.get())
+    monkeypatch.setattr(peers, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    mine.peers.start()
+    mine.peers.follow({"n2": (other.address,)})
+    assert await mine.next() == "+n2"
+    mine.peers.heard("n2")
+    clock.now_s = unreachable_s - 0.01
+    assert mine.peers.reached() == ["n2"]
+    clock.now_s = unreachable_s
+    assert mine.peers.reached() == []
+    clock.now_s = closed_s
+    async with asyncio.timeout(5):
+        for _ in range(2):
+            beats.put_nowait(None)
+            assert await other.kinds.get() == PING
+    assert mine.told.empty()
+    clock.now_s += 0.01
+    beats.put_nowait(None)
+    assert await mine.next() == "-n2"
     await mine.peers.close()
 
 
