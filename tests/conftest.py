@@ -12,6 +12,10 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.scratch import prefer_memory
+
+prefer_memory()
+
 # Tests trust no public CA. Loading the system's would add a fifth to the start of every process that imports aiohttp.
 os.environ["SSL_CERT_FILE"] = os.devnull
 
