@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -37,6 +39,25 @@ def pytest_collection() -> Iterator[None]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object], request: pytest.FixtureRequest) -> Iterator[None]:
+    """Delete a shared fixture's directories when it ends, unless a test failed. Otherwise they add up to gigabytes."""
+    if fixturedef.scope == "function" or "tmp_path_factory" not in fixturedef.argnames:
+        return (yield)
+    base = request.getfixturevalue("tmp_path_factory").getbasetemp()
+    existing, created, failures = set(base.iterdir()), set[Path](), request.session.testsfailed
+
+    def delete() -> None:
+        if request.session.testsfailed == failures:
+            for path in created:
+                shutil.rmtree(path, ignore_errors=True)
+
+    request.addfinalizer(delete)  # added first, so that it runs after the fixture has stopped its nodes
+    value = yield
+    created.update(set(base.iterdir()) - existing)
+    return value
 
 
 async def _stop_in_memory_shards() -> int:

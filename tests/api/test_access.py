@@ -505,8 +505,8 @@ async def test_wrong_seal_key_is_reported_and_authenticates_no_one(tmp_path: Pat
         assert "another seal key" in refused["detail"]
         health = await ask(node, "GET", "/readyz?verbose=1")
         assert (health.status, "seal key" in health["troubles"][0]) == (503, True)
-        SEAL.with_name("copy").write_bytes(SEAL.read_bytes())
-        SEAL.with_name("copy").replace(tmp_path / "seal.key")
+        (tmp_path / "copy").write_bytes(SEAL.read_bytes())
+        (tmp_path / "copy").replace(tmp_path / "seal.key")
         assert (await ask(node, "GET", "/readyz")).status == 200
         assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
 
