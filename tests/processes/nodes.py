@@ -205,6 +205,7 @@ class Cluster:
         return response
 
     async def ready(self, *names: str) -> None:
+        assert names, "name the nodes to wait for"
         for name in names:
 
             async def is_ready(name: str = name) -> bool:

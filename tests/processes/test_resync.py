@@ -31,19 +31,23 @@ async def local_queues(cluster, name):
     return {queue["queue"]: queue["ready"] for queue in queues}
 
 
-async def make_three_states(cluster):
+async def make_three_states(cluster, diverge=diverge, prefix="only"):
     """Restart all nodes with different states. A node that starts late gets a snapshot, so this may take retries."""
-    await cluster.same_digest()
+
+    async def have_all_shards():
+        return {(await cluster.call(name, "GET", "/readyz?for=rollout"))[0] for name in cluster.nodes} == {200}
+
     for attempt in range(5):
+        await cluster.digests()
         for node in cluster.nodes.values():
             node.kill()
         for node in cluster.nodes.values():
-            diverge(node, f"only-{node.name}-{attempt}")
+            diverge(node, f"{prefix}-{node.name}-{attempt}")
         for node in cluster.nodes.values():
             node.start()
-        await cluster.ready(*cluster.nodes)
+        await eventually(have_all_shards, "every replica is ready")
         states = {name: await local_queues(cluster, name) for name in cluster.nodes}
-        if all(f"only-{name}-{attempt}" in queues for name, queues in states.items()):
+        if all(f"{prefix}-{name}-{attempt}" in queues for name, queues in states.items()):
             return states
     raise AssertionError("a node got a snapshot in every attempt")
 

@@ -67,7 +67,7 @@ async def test_dead_node_of_three_is_removed_and_rebuilt_at_its_address(tmp_path
         set_addresses(cluster, {name: each.raft for name, each in cluster.nodes.items()} | {"n5": dead.raft})
         node.start()
         await eventually(lambda: responds("PUT", "n5", {"address": dead.raft}), "n5 is added")
-        await cluster.ready()
+        await cluster.ready("n5")
 
         async def are_reachable() -> bool:
             return all(each["reachable"] for each in (await cluster.ok("n1", "GET", "/v1/cluster"))["nodes"])

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.processes.nodes import eventually
-from tests.processes.test_resync import QUICK_SCRUB, command
+from tests.processes.test_resync import QUICK_SCRUB, command, local_queues, make_three_states
 from tests.shards.cluster import ShardedCluster
 from tests.storage.harness import tick
 from trimaran.cluster.raft.names import shard_of
@@ -135,15 +135,7 @@ def diverge(node, shard, queue):
 
 async def test_resync_resolves_the_different_states_of_one_data_shard(cluster):
     n1 = cluster.nodes["n1"]
-    for node in cluster.nodes.values():
-        node.process.terminate()
-    for node in cluster.nodes.values():
-        await asyncio.to_thread(node.process.wait)
-        diverge(node, 2, f"mail-{node.name}")
-    for node in cluster.nodes.values():
-        node.start()
-    for name in cluster.nodes:
-        await wait_for_status(cluster, name, "/readyz?for=rollout", 200)
+    states = await make_three_states(cluster, lambda node, queue: diverge(node, 2, queue), prefix="mail")
     await cluster.ok("n1", "POST", "/v1/cluster/scrub")
 
     async def commands():
@@ -154,6 +146,5 @@ async def test_resync_resolves_the_different_states_of_one_data_shard(cluster):
     code, output = await command(n1, "cluster", "resync", "--shard", "2", "--from", "n2", "--yes", "--timeout-s", "120")
     assert code == 0, output
     for name in cluster.nodes:
-        queues = (await cluster.ok(name, "GET", "/v1/queues?consistency=local"))["queues"]
-        assert [queue["queue"] for queue in queues] == [*QUEUES, "mail-n2"]
+        assert await local_queues(cluster, name) == states["n2"]
         assert [each["shard"] for each in (await cluster.ok(name, "GET", "/v1/cluster/digest"))["shards"]] == [0, 1, 2]
