@@ -221,9 +221,9 @@ class _ObservedReplica(replica.Replica):
             if task is not None and task.kind == "split" and task.target == shard_of(name):
                 world.steps.reach("elected")
 
-    def _poll_clock_and_disk(self, now_s: float) -> None:
+    def _steer_clock(self) -> None:
         world, was_anchored = self.world, self.clock.anchored
-        super()._poll_clock_and_disk(now_s)
+        super()._steer_clock()
         if self.clock.anchored and not was_anchored:
             voters = [world.processes.get(name) for name in self.engine.membership.voters]
             if 2 * sum(each is not None and each.has_cluster_time for each in voters) <= len(voters):

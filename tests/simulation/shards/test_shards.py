@@ -19,6 +19,7 @@ SEEDS_MAX = 12
     [
         ("enable", "append map decided", "directory leader"),
         ("enable", "found 1", "learner"),
+        ("enable", "sealed 1", "learners"),
         ("enable", "commit Fence", "operator"),
         ("split", "commit Fence", "parent leader"),
         ("split", "sealed 3", "controller"),
