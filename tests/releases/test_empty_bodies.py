@@ -25,8 +25,10 @@ async def store_empty_bodies(api):
     received = await api.receive("q")
     await api.settle("ack", "q", *(message for message in received if message["body"]))
     await api.settle("nack", "q", *(message for message in received if not message["body"]), delay_ms=0)
+    leader = await api.cluster.leader()
     await api.cluster.same_digest()
-    await upgrade.stop(api.cluster, signal.SIGTERM, *api.cluster.nodes)
+    # A handover would leave the states unequal. 0.2.0 then discards two of them, and never finds those damaged.
+    await upgrade.stop(api.cluster, signal.SIGKILL, *sorted(api.cluster.nodes, key=lambda name: name == leader))
 
 
 def start(cluster, release):
