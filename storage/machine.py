@@ -52,7 +52,7 @@ from trimaran.storage.operations.messages import MessageOperation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
-from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
 from trimaran.storage.operations.refusals import (
     CLUSTER_PAUSED,
@@ -93,7 +93,7 @@ from trimaran.storage.rules import (
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
-from trimaran.storage.rules.receive import receive
+from trimaran.storage.rules.receive import deactivate, receive
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import settle
 from trimaran.storage.rules.shards import links, splits
@@ -221,6 +221,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return redrive.step_redrive(work, operation)
         case StepIndexing():
             return step_indexing(work, operation)
+        case DeactivateConsumer():
+            return deactivate(work, operation)
         case RaiseLevel():
             return raise_level(work, operation)
         case CreateSigningKey():

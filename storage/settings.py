@@ -138,16 +138,16 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     group_concurrency_max: the maximum number of leased messages in each group.
     rate: the maximum delivery rate of the whole queue.
     group_rate: the maximum delivery rate of each group.
-    single_active: only one consumer receives at a time. Another takes over when it has been inactive for the length of
-    a lease.
+    single_active: only one consumer receives at a time. Another takes over when it no longer polls or subscribes, and
+    has had no message for the length of a lease.
     wait_ms: the default time for which a receive waits for messages (long polling).
     dead_letters_from: the queues that may use this one as their dead-letter queue. If unset, any queue may.
     tags: free-form labels for the queue.
     sqs: SQS attributes that are stored with the queue but do not affect delivery.
     history_ms: how long the full history of a message is kept after the message is removed. With 0, only events that
     explain failures are recorded, and they are kept for a day after a message that ended without an ack.
-    delete_unused_after_ms: delete the queue and its messages after this long without a send, a receive, or a leased or
-    delayed message. With 0, the queue is never deleted.
+    delete_unused_after_ms: delete the queue and its messages after this long without a send, a receive, a subscription,
+    or a leased or delayed message. With 0, the queue is never deleted.
     paused: deliver no messages. Sends, acks and retention are not affected. Replacing all settings with PUT does not
     end a pause.
     """

@@ -34,7 +34,7 @@ from trimaran.storage.operations.messages import (
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, ListQueues, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
-from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.redrive import (
     CancelRedrive,
     GetRedrive,
@@ -61,6 +61,7 @@ from trimaran.storage.operations.schedules import (
 )
 from trimaran.storage.operations.search import (
     BrowseByState,
+    FindAbandonedLeases,
     FindFailingSchedules,
     FindStuckMessages,
     ListHolders,
@@ -243,8 +244,8 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.ADMINISTER)
         case GetShardMap() | GetPlacement() | ListNames() | ListPart():
             yield Need(Right.ADMINISTER)
-        case CreateSigningKey() | GetAwsState():  # submitted only by gateways themselves
-            yield Need(Right.ADMINISTER)
+        case CreateSigningKey() | GetAwsState() | FindAbandonedLeases() | DeactivateConsumer():
+            yield Need(Right.ADMINISTER)  # submitted only by gateways themselves
         case (
             RunTimers() | Forget() | FireSchedule() | StepRedrive() | StepIndexing()
         ):  # submitted only by the leader or a gateway

@@ -47,12 +47,17 @@ from trimaran.storage.operations.messages import MessageOperation, MessageOutcom
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
-from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationOperation, RegistrationOutcome, RegistrationQuery
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation, ScheduleOutcome, ScheduleQuery
-from trimaran.storage.operations.search import SearchOutcome, SearchQuery, StuckOutcome, StuckQuery
+from trimaran.storage.operations.search import (
+    SearchOutcome,
+    SearchQuery,
+    StuckOutcome,
+    StuckQuery,
+)
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
 from trimaran.storage.operations.shards.operations import ShardOperation, ShardOutcome, ShardQuery
@@ -122,6 +127,7 @@ Change = (
     | RaiseLevel
     | AdoptMigration
     | CreateSigningKey
+    | DeactivateConsumer
     | BackupOperation
     | ShardOperation
 )

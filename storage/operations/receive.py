@@ -15,7 +15,7 @@ from trimaran.storage.limits import (
     ID_END,
     fits,
 )
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import DeadLetterInfo
 
@@ -46,6 +46,10 @@ class Receive(Command["Received"], frozen=True, tag=operation_tag):
     """The tokens of identical receives that were merged into this one. Each receive gets one message. If the queue
     cannot report a `Received.backlog`, only the first receive is served.
     """
+    bytes_max: int = 0
+    """Stop before the messages exceed this size, but lease at least one. 0 for `RECEIVE_BYTES_MAX`."""
+    one_per_group: bool = False
+    """In a fifo queue, lease only the first message of each group, so that the messages can be handled concurrently."""
 
     @property
     def filter_id(self) -> str:
@@ -59,6 +63,7 @@ class Receive(Command["Received"], frozen=True, tag=operation_tag):
             0 < self.messages_max <= BATCH_MESSAGES_MAX
             and 0 <= self.lease_ms <= HOLD_MS_MAX
             and 0 < self.token < ID_END
+            and self.bytes_max >= 0
             and fits(self.consumer, CONSUMER_BYTES_MAX)
             and fits(self.filter, CONSUMER_FILTER_BYTES_MAX)
             and fits(self.owner, ACCESS_KEY_ID_MAX)
@@ -71,6 +76,18 @@ class Receive(Command["Received"], frozen=True, tag=operation_tag):
         return (
             is_plain and self.messages_max == 1 + len(self.others) and 0 < min(self.others) <= max(self.others) < ID_END
         )
+
+
+class DeactivateConsumer(Command[Done], frozen=True, tag=operation_tag):
+    """If this is the active consumer of a single-active queue, let another take over once no message is leased."""
+
+    queue: str
+    consumer: str
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return fits(self.consumer, CONSUMER_BYTES_MAX)
 
 
 class MessageMetadata(msgspec.Struct, array_like=True, frozen=True):

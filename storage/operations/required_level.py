@@ -18,8 +18,15 @@ from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.redrive import PreviewRedrive, RetryDeadLetter, StartRedrive
-from trimaran.storage.operations.search import BrowseByState, FindFailingSchedules, FindStuckMessages, ListWaiting
+from trimaran.storage.operations.search import (
+    BrowseByState,
+    FindAbandonedLeases,
+    FindFailingSchedules,
+    FindStuckMessages,
+    ListWaiting,
+)
 from trimaran.storage.operations.shards.operations import ShardOperation, ShardQuery
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.operations.transactions import Transaction
@@ -37,6 +44,10 @@ def level_of(operation: Operation) -> int:
     match operation:
         case Keyed():
             return level_of(operation.operation)
+        case Receive():
+            return 9 if operation.bytes_max or operation.one_per_group else LEVEL_MIN
+        case FindAbandonedLeases() | DeactivateConsumer():
+            return 9
         case Transaction():
             return max(map(level_of, operation.steps), default=LEVEL_MIN)
         case CreateAccessKey() if any(role in READ_ONLY_ROLES for role in operation.roles):

@@ -8,6 +8,7 @@ import msgspec
 
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.messages import MessageInfo
+from trimaran.storage.operations.settle import Claim
 from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 LAST_NUMBER = 2**32 - 1
@@ -156,8 +157,26 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     more: int
 
 
-SearchQuery = SearchMessages | SearchContent | ListHolders | ListWaiting | BrowseByState
-SearchOutcome = MessagesFound | ContentFound | HolderList | WaitingList | Browsed
+class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=operation_tag):
+    """List a consumer's leases in one bounded scan, unless the leader knows that it is subscribed."""
+
+    queue: str
+    consumer: str
+    start: bytes = b""
+    """The `AbandonedLeases.resume` of the previous scan."""
+
+
+class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """The leases that one scan has found. A consumer that `is_present` has abandoned none."""
+
+    claims: list[Claim]
+    resume: bytes | None = None
+    """The `start` of the next scan; None at the end."""
+    is_present: bool = False
+
+
+SearchQuery = SearchMessages | SearchContent | ListHolders | ListWaiting | BrowseByState | FindAbandonedLeases
+SearchOutcome = MessagesFound | ContentFound | HolderList | WaitingList | Browsed | AbandonedLeases
 
 
 # --- stuck work: blocked FIFO groups, messages that keep failing, and failing schedules -------------------------------

@@ -96,6 +96,8 @@ OPERATION_TAGS = {
     "GetPlacement": 147,
     "ListNames": 148,
     "ListPart": 149,
+    "FindAbandonedLeases": 150,
+    "DeactivateConsumer": 151,
 }
 
 OUTCOME_TAGS = {
@@ -152,6 +154,7 @@ OUTCOME_TAGS = {
     "CurrentShardMap": 146,
     "ShardPlacement": 147,
     "NamePage": 148,
+    "AbandonedLeases": 150,
 }
 
 

@@ -46,12 +46,14 @@ class Receivable(NamedTuple):
     """An estimate of the messages that a queue could deliver now.
 
     If `consumer` is set, only that consumer can receive them (single-active queues). `changes_ms` is the cluster time
-    at which the estimate changes without any operation; 0 if only operations change it.
+    at which the estimate changes without any operation; 0 if only operations change it. `last_active` is the
+    active consumer if the rules would let another take over.
     """
 
     messages: int
     consumer: str = ""
     changes_ms: int = 0
+    last_active: str = ""
 
 
 def receivable(state: State, name: str, now_ms: int, receive: Receive | None = None) -> Receivable:
@@ -82,7 +84,7 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
         if not queue.active:  # leases from before the queue became single-active must end first
             return Receivable(0)
         return Receivable(messages, queue.active, max(changes_ms, queue.active_until_ms))
-    return Receivable(messages, "", changes_ms)
+    return Receivable(messages, "", changes_ms, queue.active)
 
 
 def is_unindexed(state: State, receive: Receive, next_id: int) -> bool:

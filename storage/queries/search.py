@@ -18,6 +18,7 @@ from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Ref
 from trimaran.storage.operations.search import (
     LAST_NUMBER,
     BrowseByState,
+    FindAbandonedLeases,
     FoundMessage,
     Holder,
     HolderList,
@@ -31,7 +32,7 @@ from trimaran.storage.operations.search import (
     WaitingList,
 )
 from trimaran.storage.placement import listed
-from trimaran.storage.queries import browse, content
+from trimaran.storage.queries import browse, content, leases
 from trimaran.storage.queries.messages import keyed_after
 
 QUEUES_LOOKED_AT = 200
@@ -66,6 +67,8 @@ def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
             return Refused(QUEUE_NOT_FOUND) if queue is None else _holders(state, queue)
         case ListWaiting():  # the leader fills in the list
             return Refused(QUEUE_NOT_FOUND) if find_queue(state, query.queue) is None else WaitingList([], 0)
+        case FindAbandonedLeases():
+            return leases.answer(state, query)
         case BrowseByState():
             return browse.answer(state, query)
 

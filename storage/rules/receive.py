@@ -6,8 +6,9 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.limits import BACKLOG_MESSAGES, ID_END, RECEIVE_BYTES_MAX
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.receive import Delivery, Receive, Received
+from trimaran.storage.operations.receive import DeactivateConsumer, Delivery, Receive, Received
 from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import filter_indexes
@@ -45,6 +46,17 @@ def receive(work: UnitOfWork, operation: Receive) -> Outcome:
     return outcome
 
 
+def deactivate(work: UnitOfWork, operation: DeactivateConsumer) -> Outcome:
+    """End the time for which a single-active queue is reserved for a consumer."""
+    queue = work.queue(operation.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    if queue.active == operation.consumer:
+        queue.active_until_ms = min(queue.active_until_ms, work.now_ms)
+        work.more_ready.add(queue.name)
+    return Done()
+
+
 def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Refused:
     settings = queue.settings
     until_ms = work.now_ms + (operation.lease_ms or settings.lease_ms)
@@ -65,7 +77,8 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
             return Received(operation.token, until_ms, [])
     has_backlogs = settings.delivers_immediately
     wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(work, queue))
-    progress = _Progress(operation, until_ms, wanted, min(RECEIVE_BYTES_MAX, work.receive_bytes_left), filter_index)
+    bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
+    progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index)
     prefix, end = keys.ready_prefix(queue.number), ID_END
     if filter_index is not None:
         prefix = keys.filter_ready_prefix(queue.number, filter_index.number)
@@ -144,6 +157,8 @@ def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None
     share = min(progress.messages_left, group.allowance)
     if settings.fair:
         share = min(share, groups.FAIR_QUANTUM)
+    if settings.fifo and progress.operation.one_per_group:
+        share = min(share, 1)
     work.serving, left = group, share
     while share > 0 and progress.bytes_left > 0 and work.takes_left > 0:
         taken = _take(work, chunk, progress, share)

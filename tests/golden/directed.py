@@ -30,7 +30,7 @@ from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish, Target
-from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Nack
@@ -83,7 +83,7 @@ def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
-    cases += (_restored_acks,)
+    cases += (_restored_acks, _workers)
     return [case().script for case in cases]
 
 
@@ -350,6 +350,18 @@ def _restored_acks() -> Writer:
     return log
 
 
+def _workers() -> Writer:
+    log = Writer("receives that are limited by size and by group, and an active consumer that leaves")
+    log.do(RaiseLevel(9))
+    log.queue("q", fifo=True, single_active=True)
+    log.do(Send("q", 6, [Run(3, Options(group="g")), Run(3, Options(group="h"))]))
+    log.do(Receive("q", 6, 0, 1, 0, "first", one_per_group=True), Ack("q", [Claim(1, 1, 1), Claim(1, 4, 1)]))
+    log.do(DeactivateConsumer("q", "other"), Receive("q", 6, 0, 2, 0, "second"))
+    log.do(DeactivateConsumer("q", "first"), DeactivateConsumer("none", "first"))
+    log.do(Receive("q", 6, 0, 3, 0, "second", bytes_max=1))
+    return log
+
+
 def _unused_queues() -> Writer:
     log = Writer("queues that are deleted when unused")
     log.do(RaiseLevel(8))
@@ -444,6 +456,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
+        yield search.FindAbandonedLeases(queue, "second")
     for topic in names(keys.TOPICS):
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
         yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])

@@ -19,7 +19,7 @@ from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAcces
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
-from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
 from trimaran.storage.operations.registrations import DeleteRegistration, Kind, PutRegistration
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
@@ -151,6 +151,19 @@ class AllRules(ModelComparison):
     def receive(self, queue: str, messages_max: int, consumer: str, more: bool) -> None:
         self.tokens += 1
         self.add(1, Receive(queue, messages_max, 0, self.tokens, 0, consumer), more=more)
+
+    @rule(queue=QUEUES, bytes_max=st.sampled_from([0, 1, 3, 2**40]), one_per_group=st.booleans(), consumer=CONSUMERS)
+    def receive_as_a_worker(self, queue: str, bytes_max: int, one_per_group: bool, consumer: str) -> None:
+        if self.model.level >= 9:
+            self.tokens += 1
+            self.add(
+                1, Receive(queue, 9, 0, self.tokens, 0, consumer, bytes_max=bytes_max, one_per_group=one_per_group)
+            )
+
+    @rule(queue=QUEUES, consumer=CONSUMERS)
+    def deactivate(self, queue: str, consumer: str) -> None:
+        if self.model.level >= 9:
+            self.add(1, DeactivateConsumer(queue, consumer))
 
     @rule(delay_ms=DELAYS, kind=st.integers(0, 4), more=MORE, data=st.data())
     def settle(self, delay_ms: int, kind: int, more: bool, data: st.DataObject) -> None:

@@ -39,7 +39,7 @@ from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut, QueuePutWhilePaused
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
-from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
 from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
@@ -53,6 +53,9 @@ from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, DeadLetterInfo
 from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED, backoff_ms
 from trimaran.storage.rules.settle import NACKED
+
+NO_USE = StartRedrive | CancelRedrive | DeactivateConsumer
+"""The operations on a queue that do not keep it from being deleted as unused."""
 
 
 class Naive:
@@ -152,6 +155,7 @@ class Naive:
             | CancelMessage
             | StartRedrive
             | RetryDeadLetter
+            | DeactivateConsumer
             | CancelRedrive,
         )
         queue = self.queues.get(operation.queue)
@@ -160,7 +164,7 @@ class Naive:
         outcome = self.do_in(queue, operation, bodies, actual)
         if isinstance(operation, Receive) and isinstance(outcome, Received) and not outcome.deliveries:
             queue.activity.poll(queue, self.now_ms, operation.wait_ms)
-        elif not isinstance(outcome, Refused) and not isinstance(operation, StartRedrive | CancelRedrive):
+        elif not isinstance(outcome, Refused) and not isinstance(operation, NO_USE):
             queue.activity.use(self.now_ms)
         return outcome
 
@@ -170,6 +174,10 @@ class Naive:
                 return self.sending.send(queue, operation, bodies)
             case Receive():
                 return self.receiving.receive(queue, operation, actual)
+            case DeactivateConsumer():
+                if queue.active == operation.consumer:
+                    queue.active_until_ms = min(queue.active_until_ms, self.now_ms)
+                return Done()
             case DeleteQueue() | PurgeQueue() if operation.last_id not in (None, queue.next_id - 1):
                 return Refused(refusals.QUEUE_CHANGED)
             case DeleteQueue():

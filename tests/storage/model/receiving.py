@@ -48,11 +48,12 @@ class Receiving:
         )
         tokens = [operation.token, *operation.others]
         messages_max = 1 if operation.others and not is_plain else operation.messages_max
+        bytes_max = min(operation.bytes_max or self._naive.receive_bytes_max, self._naive.receive_bytes_max)
         taken: list[Message] = []
         while len(taken) < count:
             turn = self.turn(queue, messages_max - len(taken), filter_index, ids[len(taken) :])
             assert turn, "more was delivered than could be"
-            turn = turn[: count - len(taken)]
+            turn = turn[: 1 if settings.fifo and operation.one_per_group else count - len(taken)]
             for number, message in enumerate(turn, len(taken)):
                 self.lease(queue, message, operation, until_ms, tokens[number if operation.others else 0])
             if filter_index is None:
@@ -62,15 +63,13 @@ class Receiving:
             taken += turn
         left = self.turn(queue, messages_max - len(taken), filter_index)
         taken_bytes = sum(m.bytes for m in taken)
-        assert taken_bytes <= self._naive.receive_bytes_max or count == 1
-        if (
-            left and taken_bytes < self._naive.receive_bytes_max
-        ):  # the receive may stop early only if the next message is too large
+        assert taken_bytes <= bytes_max or count == 1
+        if left and taken_bytes < bytes_max:  # the receive may stop early only if the next message is too large
             requeued = [
                 message.message_id for message in queue.messages if message.requeued and message.state == "ready"
             ]
             nexts = [self.turn(queue, messages_max - count, filter_index, [each])[0] for each in requeued]
-            assert any(taken_bytes + message.bytes > self._naive.receive_bytes_max for message in [left[0], *nexts])
+            assert any(taken_bytes + message.bytes > bytes_max for message in [left[0], *nexts])
         delivered = [
             (delivery.message_id + position, delivery.attempt, delivery.sent_ms)
             for delivery in actual.deliveries

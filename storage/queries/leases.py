@@ -1,0 +1,39 @@
+"""Finds the leases of one consumer, through the timers that end them."""
+
+from __future__ import annotations
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
+from trimaran.storage.lookup import find_queue
+from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
+from trimaran.storage.operations.settle import Claim
+
+SEGMENTS_LOOKED_AT = 2000
+"""Segments after which a scan ends: a few milliseconds."""
+
+
+def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refused:
+    """Scan the lease and delay timers of a queue, soonest first. The leader checks the consumer's presence."""
+    queue = find_queue(state, query.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    prefix = keys.lane_prefix(keys.lane_of(keys.TIMER_CHUNK, keys.u32(queue.number)))
+    claims, unseen, looked_at = list[Claim](), queue.leased, 0
+    for key, _ in state.scan(prefix, query.start):
+        if not unseen:  # the remaining timers are those of delays, of which there may be millions
+            break
+        if looked_at >= SEGMENTS_LOOKED_AT:
+            return AbandonedLeases(claims, key[len(prefix) :])
+        due_ms, _, subject = keys.read_timer(key)
+        number, chunk_id = keys.read_chunk_subject(subject)
+        record = state.get(keys.chunk_key(number, chunk_id))
+        assert record is not None, "a chunk's timers are deleted with it"
+        segments = records.decode_chunk(record).segments
+        looked_at += len(segments)
+        for segment in segments:
+            if segment.token > 0 and segment.due_ms == due_ms:
+                unseen -= segment.count
+                if segment.consumer == query.consumer:
+                    claims.append(Claim(segment.token, chunk_id + segment.first, segment.count))
+    return AbandonedLeases(claims)
