@@ -28,6 +28,7 @@ from trimaran.cluster.network.wire import (
     CONTROL_RESPONSE,
     OPERATIONS,
     OUTCOMES,
+    PING,
     REPORT,
     AuditRequest,
     AuditResponse,
@@ -47,6 +48,7 @@ from trimaran.cluster.network.wire import (
     MemberChangeResponse,
     MetricsRequest,
     MetricsResponse,
+    PresenceUpdate,
     PublishChecks,
     Report,
     ResourcesRequest,
@@ -58,6 +60,7 @@ from trimaran.cluster.network.wire import (
     SelfChecks,
     control_request_decoder,
 )
+from trimaran.cluster.presence import Presence
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.backup_source import refusal_of
@@ -107,6 +110,7 @@ class Gateways:
         node: str,
         lifecycle: Lifecycle,
         peers: Peers,
+        presence: Presence,
         *,
         measure: Callable[[], ShardMetrics],
         cause: Callable[[], str | None],
@@ -125,7 +129,7 @@ class Gateways:
         audit records, and `key_usage` their uses of access keys. `capacity()` returns the free space and the ports for
         further replicas on this node.
         """
-        self._node, self._lifecycle, self._peers = node, lifecycle, peers
+        self._node, self._lifecycle, self._peers, self._presence = node, lifecycle, peers, presence
         self._measure, self._cause, self._add_member_error = measure, cause, add_member_error
         self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
         self._key_usage, self._capacity = key_usage, capacity
@@ -144,12 +148,14 @@ class Gateways:
     def connected(self, gateway: Connection) -> None:
         """Start serving a gateway."""
         self._connected.add(gateway)
+        self._presence.connected(gateway)
         self._send_report(gateway)
 
     def lost(self, gateway: Connection) -> None:
         """Forget a gateway that has disconnected, and drop its waiting requests."""
         self._connected.discard(gateway)
         self._metrics.pop(gateway, None)
+        self._presence.lost(gateway)
         self._lifecycle.replica.forget_gateway(gateway)
         self._check_local_gateways()
 
@@ -183,6 +189,8 @@ class Gateways:
 
     def on_frame(self, gateway: Connection, kind: int, payload: memoryview) -> None:
         """Handle a frame. Raises `ValueError` if it is not a valid gateway frame."""
+        if gateway in self._presence.silent:
+            self._end_silence(gateway)
         if kind == OPERATIONS:
             replica = self._lifecycle.replica
             if replica.request(gateway, payload):
@@ -194,8 +202,23 @@ class Gateways:
             self._tick_soon()
         elif kind == CANCEL and len(payload) == CANCEL_PAYLOAD.size:
             self._lifecycle.replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
-        else:
+        elif kind != PING:
             raise ValueError(f"invalid frame of kind {kind} from a gateway")
+
+    def _end_silence(self, gateway: Connection) -> None:
+        del self._presence.silent[gateway]
+        if (leadership := self._lifecycle.replica.leadership) is not None:
+            leadership.heard_from(gateway)
+            self._tick_soon()
+
+    def _check_silence(self, now_s: float) -> None:
+        if (leadership := self._lifecycle.replica.leadership) is None:
+            return
+        receives = leadership.receives
+        for gateway in self._presence.check(now_s, has_waiting_receives=bool(receives.dispatcher)):
+            if count := receives.suspend(gateway):
+                peer = gateway.peer and gateway.peer.name
+                _log.warning("gateway is not responding; its receives get no messages", peer=peer, receives=count)
 
     def _on_control_request(self, gateway: Connection, request: ControlRequest) -> None:
         match request:
@@ -223,6 +246,8 @@ class Gateways:
                     _respond(gateway, KeyUsageResponse(request.number, self._key_usage.last_ms))
             case ResourcesRequest():
                 _respond(gateway, self._resources(request.number))
+            case PresenceUpdate():
+                self._presence.update(gateway, request)
             case PublishChecks():
                 self._checks = request.checks
             case HandoverRequest():
@@ -270,6 +295,7 @@ class Gateways:
         self._answer_local_reads()
         self._digests.answer()
         report, last, now_s = self._report(), self._last, time.monotonic()
+        self._check_silence(now_s)
         is_recent = last is not None and now_s - self._last_s < self._interval_s(report)
         if last is not None and is_recent and _urgent_fields(report) == _urgent_fields(last):
             return report

@@ -115,7 +115,7 @@ class BackupConnection(ShardRouter):
             feed.inbox.put(None)
 
     def _connect(self, shard: int) -> DataShardClient:
-        client = _DataShardConnection(self._node, shard, self._links.cluster, self._tls, self.submit)
+        client = _DataShardConnection(self._node, shard, self._links.cluster, self._tls, self.submit, self.announcer)
         self._shard_links[shard] = client.attach(self.feed(shard))
         return client
 

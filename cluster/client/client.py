@@ -117,6 +117,7 @@ class ClusterClient(ControlClient):
         `certificates` are the node's other certificates, for which `status` also reports warnings.
         """
         super().__init__(node, own, tls, certificates)
+        self.announcer = self._links.announcer
         self._session = secrets.randbits(63) | 1
         self._seq = 0
         self._answered_below = 1
@@ -229,6 +230,14 @@ class ClusterClient(ControlClient):
         self._unsent.append(call)
         return call
 
+    def _drop_unsupported_limits(self, call: _Call, receive: Receive) -> None:
+        """Remove the limits that the shard's level lacks from a receive, so that consumers work during an upgrade."""
+        if any(report.level >= level_of(receive) for report in self._links.reports().values()):
+            return
+        plain = call.receive = replace(receive, bytes_max=0, one_per_group=False)
+        call.operation = replace(call.operation, operation=plain) if type(call.operation) is Keyed else plain
+        call.item = encode_item(self._session, call.seq, call.operation)
+
     def _fail(self, call: _Call, detail: str) -> None:
         outcome: Literal["not_done", "unknown"] = "unknown" if call.sent_to is not None else "not_done"
         if isinstance(call.future, Merged):
@@ -305,6 +314,8 @@ class ClusterClient(ControlClient):
             if call.seq not in self._calls or call.is_abandoned:
                 continue
             call.is_resent = call.sent_to is not None
+            if (receive := call.receive) is not None and (receive.bytes_max or receive.one_per_group):
+                self._drop_unsupported_limits(call, receive)
             if leader.level_max < LEVEL_MAX and (level := level_of(call.operation)) > leader.level_max:
                 # This leader would drop the connection, or ignore a field.
                 self._refuse(call, Refused(UPGRADE_NOT_FINISHED, level))

@@ -15,6 +15,7 @@ from trimaran.cluster.client.status import STALE_S, NodeStatus, ShardStatus, mem
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import MemberReport, Report
+from trimaran.cluster.presence import Announcer
 from trimaran.cluster.raft.names import node_of, shard_of
 
 CONNECT_S = 5.0
@@ -77,12 +78,14 @@ class DataShardClient(ClusterClient):
         cluster: str,
         tls: Tls | None,
         route: Submit,
+        announcer: Announcer,
         observe: Callable[[str, Report], None] = lambda name, report: None,
     ) -> None:
         """`route` submits an operation to the shard that has its queue by then. `observe` gets every report."""
         super().__init__(node, "", tls)
         self.started_s, self._observe = time.monotonic(), observe
         self._links.shard, self._links.cluster, self._submit_release = shard, cluster, route
+        self._links.announcer = announcer
         self._no_majority = f"shard {shard} has no majority that this node can reach"
         self._links.start()
 

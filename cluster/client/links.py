@@ -26,6 +26,7 @@ from trimaran.cluster.network.wire import (
     CONTROL_RESPONSE,
     HELLO,
     OUTCOMES,
+    PING,
     REFUSED,
     REMOVED,
     REPORT,
@@ -38,6 +39,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
     report_decoder,
 )
+from trimaran.cluster.presence import Announcer
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.levels import LEVEL_MAX
@@ -110,6 +112,8 @@ class Links:
         """Whether idempotency records from before a store migration may still exist."""
         self.is_backup = False
         """Whether the links belong to a backup process. Set this before `start`."""
+        self.announcer = Announcer()
+        """Informs the replicas of the subscribed consumers. The links of all shards share one."""
         self.own = Link()
         self._addresses = {node: own}
         self._links = {node: self.own}
@@ -247,6 +251,9 @@ class Links:
             elif kind == HELLO:
                 connection.introduce(hello_decoder.decode(payload))
                 link.connection, link.address = connection, address
+                self.announcer.connected(connection)
+            elif kind == PING:
+                connection.send(PING)
             elif kind == OUTCOMES:
                 self._on_outcomes(payload, connection)
             elif kind == CONTROL_RESPONSE:
@@ -270,6 +277,7 @@ class Links:
             await self._wait_until_lost(name, connection, lost)
         finally:
             connection.close()
+            self.announcer.lost(connection)
             link.connection = link.report = None
             self._choose_leader()
         self._on_lost(name, link)

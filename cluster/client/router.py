@@ -171,8 +171,8 @@ class ShardRouter(ClusterClient):
             self.data_shards[shard].follow(addresses | {name: f"{folder}/{socket_name(name)}" for name in local})
 
     def _connect(self, shard: int) -> DataShardClient:
-        observe = self.own_history.on_report
-        return DataShardClient(self._node, shard, self._links.cluster, self._tls, self.submit, observe)
+        cluster, observe = self._links.cluster, self.own_history.on_report
+        return DataShardClient(self._node, shard, cluster, self._tls, self.submit, self.announcer, observe)
 
     def _on_report(self, name: str, report: Report) -> None:
         self.own_history.on_report(name, report)  # the copies of the first split follow shard 0

@@ -226,11 +226,21 @@ class Dispatcher:
             self._remove(*found)
         return found is not None
 
-    def forget_gateway(self, gateway: object) -> None:
-        """Drop all receives of a gateway that has disconnected."""
-        for queue, request in list(self._queues.values()):
-            if request.gateway is gateway:
-                self._remove(queue, request)
+    def forget_gateway(self, gateway: object) -> list[GatewayRequest]:
+        """Remove and return all receives of a gateway."""
+        found = [(queue, request) for queue, request in self._queues.values() if request.gateway is gateway]
+        for queue, request in found:
+            self._remove(queue, request)
+        return [request for _, request in found]
+
+    def has_copy(self, request: GatewayRequest) -> bool:
+        """Whether a receive with this request's id is waiting."""
+        return (request.session, request.seq) in self._queues
+
+    def has_consumer(self, queue: str, consumer: str) -> bool:
+        """Whether a receive of this consumer is waiting for the queue."""
+        receives = (request.receive for line in self._lines.get(queue, {}).values() for request in line)
+        return any(receive is not None and receive.consumer == consumer for receive in receives)
 
     def _is_waiting(self, request: GatewayRequest) -> bool:
         found = self._queues.get((request.session, request.seq))

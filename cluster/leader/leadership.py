@@ -37,6 +37,7 @@ from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.cluster.metrics import ReplicaMetrics
+from trimaran.cluster.presence import Consumer
 from trimaran.cluster.raft.clock import ClockMismatch, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
@@ -63,7 +64,7 @@ from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationList
-from trimaran.storage.operations.search import ListWaiting, WaitingList
+from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases, ListWaiting, WaitingList
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish
@@ -99,9 +100,10 @@ class Leadership:
         metrics: ReplicaMetrics,
         tuning: Tuning,
         check_level: Callable[[Operation], Outcome | None],
+        is_subscribed: Callable[[Consumer], bool],
     ) -> None:
         """`check_level` returns the outcome of a request that the cluster's level decides on its own, or None."""
-        self._check_level = check_level
+        self._check_level, self._is_subscribed = check_level, is_subscribed
         self.term = engine.current_term
         self._engine, self._store, self._clock = engine, store, clock
         self._outbox, self._disk_space = outbox, disk_space
@@ -127,7 +129,7 @@ class Leadership:
         self._scheduled_work = ScheduledWork(store, occurrences, self._indexing, self._matching)
         self._ownership = find_ownership(store)
         self._reads = Reads(engine, outbox, monotonic, self._answer)
-        self.receives = Receives(store, clock, monotonic, self._indexing)
+        self.receives = Receives(store, clock, monotonic, self._indexing, is_subscribed)
         self.completion_waiters = CompletionWaiters()
         new_until_s = monotonic() + tuning.election_min_s
         self.changes = MemberChanges(engine, lambda: monotonic() < new_until_s)
@@ -144,6 +146,11 @@ class Leadership:
                 self._enqueue(request)
                 if len(request.raw) >= self._tuning.batch_bytes:
                     self.lingers_until_s = -inf  # large enough for an entry by itself
+
+    def heard_from(self, gateway: object) -> None:
+        """Record that a gateway responds, and continue the receives that were suspended while it was silent."""
+        for request in self.receives.resume(gateway):
+            self._pending.setdefault((request.session, request.seq), request)
 
     def _enqueue(self, request: GatewayRequest) -> None:
         self._pending[request.session, request.seq] = request
@@ -265,6 +272,8 @@ class Leadership:
             if is_full and (stripped := without_notes(request.operation)) is not request.operation:
                 request.operation, request.raw = stripped, encode_item(request.session, request.seq, stripped)
             receive = request.receive
+            if receive is not None and self.receives.is_set_aside(request):
+                continue
             if receive is not None and self._has_moved(receive.queue):
                 self.receives.dispatcher.claim(receive.queue, receive.messages_max, receive.filter_id)
             elif receive is not None and self.receives.must_wait(request, receive, now_s):
@@ -414,6 +423,8 @@ class Leadership:
                 )
             elif type(operation) is ListWaiting and type(outcome) is WaitingList:
                 outcome = self.receives.dispatcher.waiting(operation.queue, self._monotonic())
+            elif type(operation) is FindAbandonedLeases and self._is_subscribed((operation.queue, operation.consumer)):
+                outcome = AbandonedLeases([], is_present=True)
             self._outbox.reply_encoded(request, encode_outcome(outcome), block)
         elif self.receives.awaits_indexing(request, receive):
             return False

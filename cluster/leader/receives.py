@@ -3,15 +3,22 @@
 No receive waits while there are unclaimed messages for it. A queue is therefore rechecked in the next tick after
 anything that may have made messages available: an applied entry, a receive that took less than it had claimed, or the
 passing of time.
+
+The receives of a silent gateway (`cluster.presence`) are *suspended*: they leave their lines until it responds again.
+
+The active consumer of a single-active queue stays active for as long as it is subscribed or polls, although it logs
+nothing meanwhile: the leader does not propose the receives of other consumers.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from math import ceil, floor, inf
 
 from trimaran.cluster.leader.dispatcher import Dispatcher, GatewayRequest
 from trimaran.cluster.leader.filter_indexes import WAIT_S, Indexing
+from trimaran.cluster.presence import CHECK_S, Consumer
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import WAIT_MS_MAX
@@ -31,14 +38,29 @@ QUIET_ENTRIES_MAX = 1000
 """A receive waits beyond `WAIT_MS_MAX` only until the log has grown by this many entries, because the replicas remember
 all later outcomes of its gateway while it waits.
 """
+POLL_GAP_S = 2.0
+"""How long a consumer still counts as polling after its long poll has timed out. Its next one is on its way."""
 
 
 class Receives:
     """The receives of one leader. `dispatcher` holds the waiting ones, and the claims of the proposed ones."""
 
-    def __init__(self, state: State, clock: ClusterClock, monotonic: Callable[[], float], indexing: Indexing) -> None:
+    def __init__(
+        self,
+        state: State,
+        clock: ClusterClock,
+        monotonic: Callable[[], float],
+        indexing: Indexing,
+        is_subscribed: Callable[[Consumer], bool],
+    ) -> None:
         self._state, self._clock, self._monotonic, self._indexing = state, clock, monotonic, indexing
+        self._is_subscribed = is_subscribed
         self.dispatcher = Dispatcher()
+        self._responsive: set[object] = set()
+        """The gateways that have made a request, and are neither silent nor disconnected."""
+        self._suspended: dict[object, list[GatewayRequest]] = {}
+        self._timed_out_s: OrderedDict[Consumer, float] = OrderedDict()
+        """When the latest long poll of each named consumer timed out, oldest first. Old entries are dropped."""
         self._found: dict[tuple[str, str], Receivable] = {}
         """Cache, for this tick, of the messages available to filtered receives, by queue and filter."""
         self._more_ready: set[str] = set()
@@ -55,6 +77,33 @@ class Receives:
     def are_due(self, now_s: float, now_ms: int) -> bool:
         """Whether a waiting receive may be woken or has timed out."""
         return self.next_ms <= now_ms or self.dispatcher.may_time_out(now_s)
+
+    def suspend(self, gateway: object) -> int:
+        """Suspend the receives of a silent gateway. Return how many were waiting until now."""
+        if gateway not in self._responsive:
+            return 0
+        self._responsive.remove(gateway)
+        self._suspended[gateway] = self.dispatcher.forget_gateway(gateway)
+        return len(self._suspended[gateway])
+
+    def resume(self, gateway: object) -> list[GatewayRequest]:
+        """Record that a gateway responds. Return its suspended receives, unless it has resent them elsewhere."""
+        self._responsive.add(gateway)
+        return [each for each in self._suspended.pop(gateway, ()) if not self.dispatcher.has_copy(each)]
+
+    def forget_gateway(self, gateway: object) -> None:
+        """Drop the receives of a gateway that has disconnected."""
+        self.suspend(gateway)
+        self._suspended.pop(gateway, None)
+
+    def is_set_aside(self, request: GatewayRequest) -> bool:
+        """Suspend a receive if its gateway is silent, or drop it if that has disconnected, and return True if so."""
+        if request.gateway in self._responsive:
+            return False
+        if (suspended := self._suspended.get(request.gateway)) is not None:
+            request.raw = bytes(request.raw)  # do not keep its whole frame in memory
+            suspended.append(request)
+        return True
 
     def applied(self, more_ready: set[str]) -> None:
         """Recheck these queues in the next tick, because an applied entry may have made messages available."""
@@ -126,7 +175,8 @@ class Receives:
 
     def park(self, request: GatewayRequest, receive: Receive) -> None:
         """Make a receive that returned no messages wait again."""
-        self.dispatcher.park(receive.queue, request, self._deadline_s(request, receive))
+        if not self.is_set_aside(request):
+            self.dispatcher.park(receive.queue, request, self._deadline_s(request, receive))
 
     def pop_timed_out(self, now_s: float, last_index: int) -> list[GatewayRequest]:
         """Remove and return the receives whose wait has ended.
@@ -148,7 +198,21 @@ class Receives:
                     self.dispatcher.park(receive.queue, request, min(_rounded_up(end_s), step_end_s))
                     continue
             timed_out.append(request)
+            if receive.consumer and self._deadline_s(request, receive) > request.arrived_s:
+                self._note_timeout((receive.queue, receive.consumer), now_s)
         return timed_out
+
+    def _note_timeout(self, consumer: Consumer, now_s: float) -> None:
+        times = self._timed_out_s
+        times[consumer] = now_s
+        times.move_to_end(consumer)
+        while next(iter(times.values())) < now_s - POLL_GAP_S:
+            times.popitem(last=False)
+
+    def _is_present(self, consumer: Consumer) -> bool:
+        """Whether a consumer is subscribed or polling."""
+        is_between_polls = self._monotonic() - self._timed_out_s.get(consumer, -inf) < POLL_GAP_S
+        return is_between_polls or self._is_subscribed(consumer) or self.dispatcher.has_consumer(*consumer)
 
     def _is_idle(self, receive: Receive) -> bool:
         """Whether a receive's queue has nothing to deliver, and needs no new receives to prevent its deletion."""
@@ -176,6 +240,8 @@ class Receives:
             found = receivable(self._state, receive.queue, self._clock.now_ms(), receive)
             if receive.filter:
                 self._found[name] = found
+        if found.last_active and found.messages and self._is_present((receive.queue, found.last_active)):
+            found = Receivable(found.messages, found.last_active, self._clock.now_ms() + round(1000 * CHECK_S))
         if found.changes_ms:
             self._revisits[receive.queue] = found.changes_ms
         return found

@@ -357,6 +357,17 @@ class HandoverRequest(msgspec.Struct, array_like=True, frozen=True, tag=140):
     to: str
 
 
+class PresenceUpdate(msgspec.Struct, array_like=True, frozen=True, tag=150):
+    """Changes the consumers that are subscribed through this gateway, each given as (queue, name). No response.
+
+    Only for a replica whose `level_max` is at least `cluster.presence.PRESENCE_LEVEL`.
+    """
+
+    number: int
+    arrived: list[tuple[str, str]]
+    left: list[tuple[str, str]]
+
+
 class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
     """Requests snapshot data for a backup. Response: `BackupSnapshotResponse`s.
 
@@ -443,6 +454,7 @@ ControlRequest = (
     | KeyUsageRequest
     | ResourcesRequest
     | HandoverRequest
+    | PresenceUpdate
     | BackupRequest
 )
 ControlResponse = (

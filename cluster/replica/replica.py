@@ -32,6 +32,7 @@ from trimaran.cluster.network.wire import (
     MemberReport,
     Report,
 )
+from trimaran.cluster.presence import Consumer
 from trimaran.cluster.raft.clock import IDLE_ENTRY_MS, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import ConflictError
@@ -93,13 +94,16 @@ class Replica:
         auto_finish_upgrade: bool = False,
         clock: ClusterClock | None = None,
         is_last_entry: Callable[[bytes], bool] | None = None,
+        is_subscribed: Callable[[Consumer], bool] = lambda consumer: False,
     ) -> None:
         """Build a replica on an open store.
 
         `damage` describes known damage to the store (`cluster.replica.reset`). `counters` and `metrics` belong to the
         process and outlive a replica. See `cluster.replica.levels` for `level_max` and `auto_finish_upgrade`. A copy in
         a split stops at `is_last_entry`, and passes its `clock` on to the new shard, so that no lease ends early.
+        `is_subscribed` reports the presence of a consumer (`cluster.presence`).
         """
+        self._is_subscribed = is_subscribed
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
         self.clock = clock or ClusterClock(monotonic)
@@ -240,8 +244,14 @@ class Replica:
         ]
         if self._leadership is None or self._health.must_step_down:
             return False
+        self._leadership.heard_from(gateway)
         self._leadership.submit(requests)
         return True
+
+    @property
+    def leadership(self) -> Leadership | None:
+        """The leader's state for this term, or None if this replica is not the leader."""
+        return self._leadership
 
     @property
     def requests_due_s(self) -> float:
@@ -278,7 +288,7 @@ class Replica:
         self.backups.forget(gateway)
         if self._leadership is not None:
             self._leadership.changes.forget_gateway(gateway)
-            self._leadership.receives.dispatcher.forget_gateway(gateway)
+            self._leadership.receives.forget_gateway(gateway)
             self._leadership.completion_waiters.forget_gateway(gateway)
 
     # --- the tick -----------------------------------------------------------------------------------------------------
@@ -392,6 +402,7 @@ class Replica:
                     metrics=self.metrics,
                     tuning=self._tuning,
                     check_level=self._levels.check,
+                    is_subscribed=self._is_subscribed,
                 )
         return self._leadership
 

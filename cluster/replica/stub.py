@@ -133,6 +133,10 @@ class RepairStub:
     def cancel(self, session: int, seq: int) -> None:
         """Do nothing, because a stub has no waiting receives."""
 
+    @property
+    def leadership(self) -> None:
+        """A stub never leads."""
+
     def forget_gateway(self, gateway: object) -> None:
         """Do nothing, because a stub holds no requests of gateways."""
 

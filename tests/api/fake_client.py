@@ -29,6 +29,7 @@ from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, Report, ResourcesResponse, ScrubReport
+from trimaran.cluster.presence import Announcer
 from trimaran.cluster.replica.layout import Layout
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
@@ -79,7 +80,7 @@ class FakeClient(ShardRouter):
         self._merging = Merging(lambda: None)
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
         self._sent = asyncio.Condition()
-        self._session = 1
+        self._session, self.announcer = 1, Announcer()
         self._submit_release = None
         self.layout, self.data_shards, self.routes, self._node = Layout(), {}, Routes(()), "n1"
 

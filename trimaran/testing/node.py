@@ -70,6 +70,7 @@ class _Shard(ShardRouter):
             rng=random.Random(0),
             tuning=Tuning(),
             disk_reserve_bytes=0,
+            is_subscribed=self.announcer.__contains__,
         )
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False

@@ -321,3 +321,32 @@ def test_long_poll_on_a_missing_queue_is_refused_without_waiting() -> None:
     poll = cluster.ask(Receive("missing", 1, 0, 1, WAIT_MS))
     cluster.run(0.5)
     assert cluster.answer(poll) == Refused(QUEUE_NOT_FOUND)
+
+
+@pytest.mark.parametrize(("gap_s", "served"), [(0.0, "main"), (1.0, "main"), (3.0, "standby")])
+def test_polling_consumer_stays_active_beyond_its_lease(gap_s: float, served: str) -> None:
+    cluster = ready(QueueSettings(single_active=True, lease_ms=1000), 1)
+    cluster.do(Receive("q", 1, 0, 1, 0, "main"))
+    cluster.do(Ack("q", [Claim(1, 1, 1)]))
+    polls = {"standby": cluster.ask(Receive("q", 1, 0, 2, WAIT_MS, "standby"))}
+    polls["main"] = cluster.ask(Receive("q", 1, 0, 3, 3000 if gap_s else WAIT_MS, "main"))
+    assert written(cluster, 3.0 + gap_s) <= 1  # the timer of the first lease
+    cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
+    if gap_s:
+        polls["main"] = cluster.ask(Receive("q", 1, 0, 4, WAIT_MS, "main"))
+    cluster.run(0.2)
+    assert [name for name, seq in polls.items() if cluster.answer(seq) is not None] == [served]
+
+
+@pytest.mark.parametrize("is_proposed", [False, True])
+def test_receive_does_not_start_to_wait_after_its_gateway_has_disconnected(is_proposed: bool) -> None:
+    cluster = ready(QueueSettings(delete_unused_after_ms=60_000), 0)  # so that an empty receive is logged
+    leader = cluster.replicas[cluster.leader]
+    cluster.ask(Receive("q", 1, 0, 1, WAIT_MS))
+    if is_proposed:
+        leader.tick()
+    leader.forget_gateway("gateway")
+    cluster.run(0.2)
+    cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
+    cluster.run(0.2)
+    assert cluster.do(GetQueue("q")).leased == 0
