@@ -29,6 +29,10 @@ _ACTIONS_WITHOUT_QUEUE = {"CreateQueue", "ListQueues"}
 """Actions that are invalid at a queue's own URL."""
 _ECHO_MAX = 100
 """Maximum number of characters of client input that an error message repeats."""
+_ESCAPE = re.compile(
+    rb"\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|(u[dD][89a-fA-F][0-9a-fA-F]{2})|\\)"
+)
+"""In JSON: a surrogate pair, a lone surrogate (the group), or an escaped backslash."""
 _ABSENT = re.compile(r"Object missing required field `(\w+)`|got `null` - at `\$.*?(\w+)`$")
 
 
@@ -93,7 +97,8 @@ class Dialect(NamedTuple):
         kind = self.service.shapes[action][0]
         try:
             if isinstance(content, bytes):
-                return _decoder(kind).decode(content or b"{}")
+                decode = _decode_batch if action == "SendMessageBatch" else _decoder(kind).decode
+                return decode(content or b"{}")
             return query.parse(content, kind)
         except msgspec.ValidationError as error:
             absent = _ABSENT.search(str(error))
@@ -159,6 +164,20 @@ def dialect(parameters: dict[str, str]) -> Dialect:
 
 def _headers(kind: str, request_id: str) -> dict[str, str]:
     return {"Content-Type": kind, "x-amzn-RequestId": request_id}
+
+
+def _decode_batch(content: bytes) -> Shape:
+    """Decode a SendMessageBatch. Half of a surrogate pair becomes a forbidden character, which fails only its entry.
+
+    JavaScript produces one by cutting a string in the middle of an emoji.
+    """
+    kind = SQS_JSON.service.shapes["SendMessageBatch"][0]
+    try:
+        return _decoder(kind).decode(content)
+    except msgspec.ValidationError:
+        raise
+    except msgspec.DecodeError:
+        return _decoder(kind).decode(_ESCAPE.sub(lambda found: rb"\uffff" if found[1] else found[0], content))
 
 
 @cache

@@ -297,6 +297,15 @@ async def test_attributes_count_towards_maximum_message_size(sqs: Caller) -> Non
             await sqs("SendMessage", QueueUrl="small", **requested)
 
 
+@pytest.mark.parametrize("cut", ["night \ud83c", "\udf19 night", "a \ud83c\ud83c\udf19", "\ud83c b"], ids=ascii)
+async def test_half_an_emoji_fails_only_its_own_entry(sqs: Caller, cut: str) -> None:
+    whole = "\U0001f319 and a backslash before \\ud83c"
+    entries = [{"Id": "whole", "MessageBody": whole}, {"Id": "cut", "MessageBody": cut}]
+    result = await Caller(sqs.gateway, in_json=True)("SendMessageBatch", QueueUrl="jobs", Entries=entries)
+    assert [(each["Id"], each["Code"]) for each in result["Failed"]] == [("cut", "InvalidMessageContents")]
+    assert [each["Body"] for each in (await sqs("ReceiveMessage", QueueUrl="jobs"))["Messages"]] == [whole]
+
+
 async def test_sdk_retry_of_a_partly_oversized_batch_sends_once(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="small", Attributes={"MaximumMessageSize": "1024"})
     entries = [{"Id": str(number), "MessageBody": "x" * size} for number, size in enumerate([1025, 3, 1026, 4])]
