@@ -16,7 +16,12 @@ from obstore.store import S3Store
 from trimaran.cluster.backup.errors import BackupError, DestinationUnreachableError, PermanentError
 
 TIMEOUT_S = 30.0
-"""Timeout of one request. A failed request is retried until twice that time has passed."""
+"""How long S3 may stay silent. A failed request is retried until twice that time has passed."""
+
+SMALL_BYTES, TRANSFER_TIMEOUTS = 256 * 1024, 20
+"""A transfer may take this many timeouts in all, which is enough for a usual object at 64 kbit/s. obstore cannot see
+the progress of an upload, so only small ones time out sooner.
+"""
 
 _RETRIES_MAX = 10
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
@@ -35,17 +40,25 @@ class Bucket:
         if endpoint and not endpoint.startswith(("http://", "https://")):
             raise PermanentError(f"the S3 endpoint {endpoint} is not a URL: begin AWS_ENDPOINT_URL with https://")
         timeout = timedelta(seconds=timeout_s)
-        try:
-            self._store = S3Store(
+
+        def connect(silence: timedelta) -> S3Store:
+            return S3Store(
                 bucket,
                 prefix=prefix or None,
-                client_options={"timeout": timeout, "allow_http": endpoint.startswith("http://")},
+                client_options={
+                    "read_timeout": silence,
+                    "timeout": TRANSFER_TIMEOUTS * timeout,
+                    "allow_http": endpoint.startswith("http://"),
+                },
                 retry_config={
                     "max_retries": _RETRIES_MAX,
                     "retry_timeout": 2 * timeout,
                     "backoff": {"init_backoff": timeout / 300, "max_backoff": timeout / 3, "base": 2},
                 },
             )
+
+        try:
+            self._store, self._upload_store = connect(timeout), connect(TRANSFER_TIMEOUTS * timeout)
         except (BaseError, ValueError) as error:
             raise PermanentError(f"{url} cannot be used: {_first_line(error)}; check it and AWS_*") from error
 
@@ -67,15 +80,18 @@ class Bucket:
                 f"{cause}; check the service, the network, AWS_ENDPOINT_URL, AWS_REGION and the credentials"
             ) from error
 
+    def _store_for(self, content: bytes) -> S3Store:
+        return self._store if len(content) <= SMALL_BYTES else self._upload_store
+
     def put(self, path: str, content: bytes) -> None:
         """Store an object."""
         with self._explained("write", path):
-            self._store.put(path, content, use_multipart=False)
+            self._store_for(content).put(path, content, use_multipart=False)
 
     def create(self, path: str, content: bytes) -> bool:
         """Like `put`, but only if the path is free. A retry after a lost response also finds it taken."""
         with self._explained("write", path), suppress(AlreadyExistsError):
-            self._store.put(path, content, mode="create", use_multipart=False)
+            self._store_for(content).put(path, content, mode="create", use_multipart=False)
             return True
         return False
 

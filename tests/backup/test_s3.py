@@ -14,7 +14,7 @@ from trimaran.cli.main import run
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import BackupError, PermanentError
 from trimaran.cluster.backup.objects import Codec
-from trimaran.cluster.backup.s3 import Bucket
+from trimaran.cluster.backup.s3 import SMALL_BYTES, Bucket
 from trimaran.cluster.backup.writer import Plan
 
 STALL_TIMEOUT_S = 0.3
@@ -118,6 +118,19 @@ def test_s3_stall_fails_the_backup_but_not_the_cluster(single, server, url, tmp_
     point = single.writer(destination=Bucket(url)).snapshot()
     assert point.number == 1
     assert restored_bodies(tmp_path, Catalog(Bucket(url), Codec(KEY), "c"), point) == sent
+
+
+def test_s3_upload_of_a_large_object_may_outlast_the_timeout(server, url):
+    bucket, content, uploads = Bucket(url, 1.0), bytes(SMALL_BYTES + 1), []
+
+    def slow(method, path):
+        if method == "PUT":
+            uploads.append(path)
+            server.released.wait(1.5)
+
+    server.fault = slow
+    bucket.put("c/bodies/1", content)
+    assert (len(uploads), Bucket(url).get("c/bodies/1")) == (1, content)
 
 
 def test_s3_refusals_name_their_remedy(server, url, capsys, monkeypatch):
