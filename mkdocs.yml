@@ -35,6 +35,7 @@ nav:
       - use/queues.md
       - use/http.md
       - use/streams.md
+      - use/lost-consumers.md
       - use/ordering.md
       - use/dead-letters.md
       - use/message-lifetime.md

@@ -168,6 +168,13 @@ async def identify(request: web.Request, right: Right) -> Grant:
     if not key_set.keys:
         if is_local(request) or (request.app[SETTINGS].insecure_listen and not is_from_browser(request)):
             return Grant(None, key_set.error, key_set.throttle, key_set.changed_index)
+        if is_from_browser(request):
+            raise _unauthorized(
+                "There are no access keys yet. Until there are, a node serves no browsers, and it takes a request with "
+                "an Origin or Sec-Fetch-Site header for a browser's.",
+                "Make your client omit that header (in Python's websocket-client: suppress_origin=True), or create the "
+                "first key on a node's own machine: trimaran keys create --role admin.",
+            )
         raise _unauthorized(
             "There are no access keys yet. Until there are, a node serves only programs on the same machine that "
             "connect to a loopback address or to localhost.",

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from http import HTTPStatus
+from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -51,6 +52,15 @@ LARGE_READ_BYTES, LARGE_TLS_BUFFERS_MAX = 32 * 1024, 256
 `LARGE_TLS_BUFFERS_MAX` such connections (150 MiB) stay open. Others close after their response, and the clients
 reconnect.
 """
+
+
+def limit_unread_time(transport: asyncio.BaseTransport, limit_ms: int) -> None:
+    """Have the kernel drop a connection whose client takes no data for this long.
+
+    A small unread remainder does not pause writing, and closing the connection would wait for it forever.
+    """
+    if sys.platform == "linux" and (connection := transport.get_extra_info("socket")) is not None:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, min(limit_ms, 2**31 - 1))
 
 
 class Upgrade(web.StreamResponse):
@@ -117,12 +127,10 @@ class Connection(RequestHandler):
         self._encrypted = transport.get_extra_info("sslcontext") is not None
         if self._encrypted:  # by default, TLS would buffer another 512 KiB before it reports a slow client
             cast(asyncio.Transport, transport).set_write_buffer_limits(UNCOUNTED_BYTES)
-        # Both options exist only on Linux. On macOS this server runs only in `trimaran.testing`.
+        # The option exists only on Linux. On macOS this server runs only in `trimaran.testing`.
         if sys.platform == "linux" and (connection := transport.get_extra_info("socket")) is not None:
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
-            # A small unread remainder does not pause writing, and closing the connection would wait for it forever.
-            unread_ms = min(self._server.settings.body_timeout_ms, 2**31 - 1)
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unread_ms)
+        limit_unread_time(transport, self._server.settings.body_timeout_ms)
         self._server.clients.add(self)
         self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
 
@@ -378,13 +386,20 @@ class Connection(RequestHandler):
         successor.connection_made(self.transport)
 
     def pause_writing(self) -> None:
-        """The client has stopped reading: abort the connection unless it resumes within the body timeout."""
+        """The client is not keeping up: abort the connection if it reads nothing within the body timeout."""
         if self._successor is not None:
             self._successor.pause_writing()
             return
         super().pause_writing()
-        assert self.transport is not None
-        self._write_timer = self._loop.call_later(self._write_timeout_s, self.transport.abort)
+        self._check_progress(inf)
+
+    def _check_progress(self, unsent_before: float) -> None:
+        if self.transport is None:
+            return
+        if (unsent := self.transport.get_write_buffer_size()) < unsent_before:
+            self._write_timer = self._loop.call_later(self._write_timeout_s, self._check_progress, unsent)
+        else:
+            self.transport.abort()
 
     def resume_writing(self) -> None:
         """The client is reading again: cancel that deadline."""

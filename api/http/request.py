@@ -42,6 +42,8 @@ _ECHO_CHARACTERS_MAX = 300
 """Most characters of a client's input that an error message repeats."""
 
 
+PROGRESS_BYTES = 16 * 1024
+"""The bytes of a request body that must arrive within each body timeout. A trickle must not hold memory forever."""
 REQUEST_BODY_BYTES_MAX = INLINE_BYTES
 """Size limit of a request without messages. A thousand receipts take a third of it, and the longest filter half."""
 
@@ -148,37 +150,41 @@ async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX)
             if len(body) > bytes_max:
                 raise too_large(bytes_max)
             return body
-        async with asyncio.timeout(request.app[SETTINGS].body_timeout_ms / 1000):
-            return await _read_within(request, min(bytes_max, request.app[SETTINGS].request_bytes_max))
+        async with asyncio.timeout(request.app[SETTINGS].body_timeout_ms / 1000) as timeout:
+            return await _read_within(request, min(bytes_max, request.app[SETTINGS].request_bytes_max), timeout)
     except TimeoutError:
         raise _too_slow(request.app[SETTINGS].body_timeout_ms) from None
     except web.HTTPRequestEntityTooLarge:
         raise too_large(min(bytes_max, request.app[SETTINGS].request_bytes_max)) from None
 
 
-async def _read_within(request: web.Request, limit: int) -> bytes:
-    """Read a body that is still arriving, and reserve memory for it."""
+async def _read_within(request: web.Request, limit: int, timeout: asyncio.Timeout) -> bytes:
+    """Read a body that is still arriving, and reserve memory for it. Every `PROGRESS_BYTES` restart `timeout`."""
     reservation, length = reservation_of(request), request.content_length
     if length is not None:
         if length > limit:
             raise too_large(limit)
         if not reservation.resize(length):
             raise reservation.refusal()
-    body = bytearray()
+    body, timed_bytes = bytearray(), 0
     while piece := await request.content.readany():
         body += piece
         if len(body) > limit:
             raise too_large(limit)
         if length is None and not reservation.resize(len(body)):
             raise reservation.refusal()
+        if len(body) - timed_bytes >= PROGRESS_BYTES and not timeout.expired():
+            timed_bytes = len(body)
+            timeout.reschedule(asyncio.get_running_loop().time() + request.app[SETTINGS].body_timeout_ms / 1000)
     request._read_bytes = bytes(body)  # aiohttp's cache of the body
     return request._read_bytes
 
 
 def _too_slow(limit_ms: int) -> Problem:
-    remedy = "Send it again in smaller batches, or over a faster connection."
+    remedy = "Send it again without pausing, or over a faster connection."
     more: dict[str, Any] = {"limit": limit_ms, "remedy": remedy}
-    return Problem(408, "slow-body", "The request body timed out", f"It did not arrive in {limit_ms} ms.", **more)
+    detail = f"Less than {PROGRESS_BYTES} bytes of it arrived in {limit_ms} ms."
+    return Problem(408, "slow-body", "The request body timed out", detail, **more)
 
 
 def too_large(limit: int) -> Problem:

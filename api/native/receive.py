@@ -42,7 +42,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import messages_in
 from trimaran.storage.filters.filter import FilterScope
-from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, WAIT_MS_MAX
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, RECEIVE_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.receive import Receive, Received
 
 Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the consumer.", least=0)]
@@ -60,12 +60,19 @@ class ConsumerIn(RequestBody):
     body_json: Annotated[
         bool, describe("Return bodies that are valid JSON as values, in `body_json`. Not available in MessagePack.")
     ] = False
+    one_per_group: Annotated[
+        bool, describe("From a fifo queue, take only the first message of each group, for concurrent handling.")
+    ] = False
 
 
 class ReceiveIn(ConsumerIn):
     """A request for messages."""
 
     max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX, description="The maximum number of messages.")] = 1
+    bytes_max: Annotated[
+        int,
+        msgspec.Meta(ge=1, le=RECEIVE_BYTES_MAX, description="The maximum size of the messages. One may exceed it."),
+    ] = RECEIVE_BYTES_MAX
     wait_ms: (
         Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX, description="Defaults to the queue's wait_ms.")] | UnsetType
     ) = UNSET
@@ -113,11 +120,16 @@ def receive_of(queue: str, params: ConsumerIn, form: str) -> Receive:
     """Build the operation for a request whose media type is `form`. Raises `Problem`."""
     lease_ms = 0 if params.lease_ms is UNSET else params.lease_ms
     check_text(params.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
-    count, wait_ms = 1, -1
+    count, wait_ms, bytes_max = 1, -1, 0
     if isinstance(params, ReceiveIn):
         count, wait_ms = params.max, -1 if params.wait_ms is UNSET else params.wait_ms
+        bytes_max = params.bytes_max if params.bytes_max < RECEIVE_BYTES_MAX else 0
     filter_json = read_consumer_filter(form, params.filter, params.filter_on)
-    return Receive(queue, count, lease_ms, new_token(), wait_ms, params.consumer, filter_json, params.filter_on)
+    return Receive(
+        *(queue, count, lease_ms, new_token(), wait_ms, params.consumer, filter_json, params.filter_on),
+        bytes_max=bytes_max,
+        one_per_group=params.one_per_group,
+    )
 
 
 async def receive(

@@ -180,7 +180,7 @@ def _keyed(operation: Operation, key_digest: bytes, fingerprint: bytes, owner: s
 
 
 def _receive_fingerprint(receive: Receive) -> bytes:
-    """Digest a receive without its wait and its token.
+    """Digest a receive without its wait, its token, and the limits that older releases lack.
 
     A retry may reach a node of another release, so these bytes never change: they are the encoding of `Receive` at
     level 7. Append a later field only where it differs from its default.

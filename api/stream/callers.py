@@ -22,7 +22,7 @@ from trimaran.api.stream.websocket import CloseCode
 if TYPE_CHECKING:
     from trimaran.api.stream.batches import Batch
     from trimaran.api.stream.channel import Channel
-    from trimaran.api.stream.subscriptions import Pool
+    from trimaran.api.stream.pools import Pool
 
 Tracer = Callable[[str, str, str, Awaitable[Any]], Awaitable[Any]]
 """Runs a request in a span, given its name, traceparent and tracestate."""

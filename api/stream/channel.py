@@ -7,14 +7,15 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Any, cast
 
-from trimaran.api.http.connection import CLOSE_DELAY_S
+from trimaran.api.http.connection import CLOSE_DELAY_S, limit_unread_time
 from trimaran.api.http.encoder import WRITE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.problem import Problem, to_problem
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.stream.frames import PING_INTERVAL_MS, REQUESTS_MAX, Encoding, Frame
+from trimaran.api.stream.frames import PING_INTERVAL_MS, REQUESTS_MAX, SILENCE_MS, Encoding, Frame
 from trimaran.api.stream.websocket import (
     BINARY,
     CLOSE,
@@ -28,7 +29,6 @@ from trimaran.api.stream.websocket import (
     violation,
 )
 from trimaran.cluster.runtime.time_slices import time_slice
-from trimaran.storage.limits import RECEIVE_BYTES_MAX
 
 REQUEST_OVERHEAD_BYTES = 2048
 """Memory that a request in flight takes besides its body: its task, its operation and their bookkeeping."""
@@ -36,26 +36,32 @@ IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 """Memory of the requests in flight at which the gateway stops reading a stream."""
 UNSENT_BYTES_MAX = 256 * 1024
 """Unsent output at which the gateway stops reading a stream, because further requests would only add to it."""
-STALL_S, STALL_BYTES = 1.0, 2 * RECEIVE_BYTES_MAX
-"""A stream gets no more deliveries once it has been congested for this long, or has this much unsent output. Every
-large delivery causes a brief congestion, and stopping at once would cancel the next receive each time.
+STALL_S = 1.0
+"""No more messages are fetched for a stream that has been congested for this long. Every large delivery causes a brief
+congestion, and stopping at once would cancel the next receive each time.
 """
-SILENT_INTERVALS_MAX = 3
+PINGS_PER_SILENCE = 3
 
 
 class Channel(asyncio.Protocol, ABC):
     """Exchanges frames with one client. The frames that one event-loop iteration writes form one WebSocket message.
 
     `is_congested` is set while the client reads more slowly than the gateway writes, and `is_stalled` if that lasts.
+    `is_unresponsive` is set from the time at which a silent client lets a lease run out until it is heard from again.
     """
 
     def __init__(self, encoding: Encoding, reservation: Reservation, settings: HttpSettings) -> None:
         self.encoding, self._settings = encoding, settings
-        self.is_open = self.is_congested = self.is_stalled = False
+        self.is_open = self.is_congested = self.is_stalled = self.is_unresponsive = False
         self.in_flight = self._in_flight_bytes = 0
         self.may_hold_acks = True
         """Cleared once the stream has subscribed to a queue in which an ack can make another message available."""
         self.heard_s = time.monotonic()
+        self.respond_by_s = inf
+        """Shortly before the first lease ends that has begun since the client was last heard from."""
+        self._pinged_s = -inf
+        self._silence_ms = 0
+        """The limit that the client has chosen, if any."""
         self._input, self._output = reservation.sibling(), reservation.sibling()
         self._reader = Reader(UNCOUNTED_BYTES)
         self._loop = asyncio.get_running_loop()
@@ -63,13 +69,13 @@ class Channel(asyncio.Protocol, ABC):
         self._unsent: list[tuple[str, int, Any]] = []
         self._backlog: deque[memoryview] = deque()
         """Encoded output that the transport has not been given yet."""
-        self._backlog_bytes = 0
+        self._backlog_bytes = self._written_bytes = 0
         self._is_paused = self._holds_back = False
         """Whether the transport is full, and whether output then stays in the backlog. As soon as the client reads a
         little, a TLS transport passes on all that it holds and stops reporting it, so it must never hold much.
         """
         self._is_reading, self._is_flush_due, self._is_over_budget = True, False, False
-        self._is_lost = self._is_suspended = self._was_pinged = False
+        self._is_lost = self._is_suspended = False
         self._deferred: asyncio.Task[None] | None = None
         """Continues with the buffered input in the next time slice."""
         self._timer: asyncio.TimerHandle | None = None
@@ -80,8 +86,8 @@ class Channel(asyncio.Protocol, ABC):
         """Start the work for the frames of one message. Raises `StreamError`."""
 
     @abstractmethod
-    def on_stall_changed(self) -> None:
-        """React to a change of `is_stalled`."""
+    def on_flow_changed(self) -> None:
+        """React to the end of a congestion, or to a change of `is_stalled` or `is_unresponsive`."""
 
     @abstractmethod
     def on_closed(self, code: CloseCode) -> None:
@@ -104,6 +110,10 @@ class Channel(asyncio.Protocol, ABC):
     def data_received(self, data: bytes) -> None:
         """Handle the messages that are complete, as far as the limits allow."""
         if self.is_open:
+            self.heard_s, self.respond_by_s = time.monotonic(), inf
+            if self.is_unresponsive:
+                self.is_unresponsive = False
+                self.on_flow_changed()
             self._reader.buffer += data
             self._read()
         elif data[0] & 0x0F == CLOSE and len(data) > 1 and len(data) == 6 + (data[1] & 0x7F):
@@ -188,7 +198,6 @@ class Channel(asyncio.Protocol, ABC):
     def _on_message(self, opcode: int, payload: bytearray) -> None:
         if opcode == CONTINUATION:
             return
-        self.heard_s, self._was_pinged = time.monotonic(), False
         if opcode <= BINARY:
             self.handle(self.encoding.read(opcode, payload))
         elif opcode == PING:
@@ -197,15 +206,38 @@ class Channel(asyncio.Protocol, ABC):
             self.close(CloseCode.NORMAL)
             self._transport.close()
 
+    # --- silence ------------------------------------------------------------------------------------------------------
+
+    def allow_silence(self, limit_ms: int) -> None:
+        """Let the client neither write nor read for this long. The longest limit that it has chosen applies."""
+        self._silence_ms = max(self._silence_ms, limit_ms)
+        if not self._transport.is_closing():
+            limit_unread_time(self._transport, self._unread_ms)
+
+    @property
+    def _unread_ms(self) -> int:
+        return max(self._silence_ms, self._settings.body_timeout_ms)
+
     def check_silence(self, now_s: float) -> None:
         """Ping a client that has been silent, and close the stream if it stays so."""
-        intervals = (now_s - self.heard_s) * 1000 / PING_INTERVAL_MS
-        if intervals >= SILENT_INTERVALS_MAX and self._was_pinged and not self._is_blocked():
-            detail = f"The client sent nothing, not even a pong, for {SILENT_INTERVALS_MAX * PING_INTERVAL_MS} ms."
+        limit_ms, silent_ms = self._silence_ms or SILENCE_MS, 1000 * (now_s - self.heard_s)
+        if silent_ms >= limit_ms and self._pinged_s > self.heard_s and not self._is_blocked():
+            detail = f"The client sent nothing, not even a pong, for {limit_ms} ms."
             self.close(CloseCode.SILENT, violation(CloseCode.SILENT, detail).problem)
-        elif intervals >= 1 and not self._was_pinged:
-            self._was_pinged = True
-            self._write(PING, b"")
+        elif now_s >= self.respond_by_s:
+            self.challenge()
+        elif 1000 * (now_s - max(self.heard_s, self._pinged_s)) >= min(PING_INTERVAL_MS, limit_ms / PINGS_PER_SILENCE):
+            self._ping()
+
+    def challenge(self) -> None:
+        """Stop the deliveries to a client that has missed `respond_by_s`, until it responds to a ping."""
+        self.is_unresponsive, self.respond_by_s = True, inf
+        self._ping()
+        self.on_flow_changed()
+
+    def _ping(self) -> None:
+        self._pinged_s = time.monotonic()
+        self._write(PING, b"")
 
     # --- output -------------------------------------------------------------------------------------------------------
 
@@ -235,6 +267,7 @@ class Channel(asyncio.Protocol, ABC):
     def _write(self, opcode: int, payload: bytes) -> None:
         if not self._is_lost and not self._transport.is_closing():
             data = encode_message(opcode, payload)
+            self._written_bytes += len(data)
             if len(data) <= WRITE_BYTES and not self.is_congested:
                 self._transport.write(data)
             else:
@@ -244,8 +277,6 @@ class Channel(asyncio.Protocol, ABC):
                 self._write_backlog()
             if self.is_congested:
                 self._reserve_output()
-                if self._output.size >= STALL_BYTES and self.is_open and not self.is_stalled:
-                    self._stall()
 
     def _write_backlog(self) -> None:
         while self._backlog and not (self._is_paused and self._holds_back) and not self._transport.is_closing():
@@ -254,7 +285,10 @@ class Channel(asyncio.Protocol, ABC):
             self._transport.write(piece)
 
     def _reserve_output(self) -> None:
-        self._output.resize(self._backlog_bytes + self._transport.get_write_buffer_size(), force=True)
+        self._output.resize(self._unsent_bytes(), force=True)
+
+    def _unsent_bytes(self) -> int:
+        return self._backlog_bytes + self._transport.get_write_buffer_size()
 
     def pause_writing(self) -> None:
         """The client is not keeping up."""
@@ -266,10 +300,20 @@ class Channel(asyncio.Protocol, ABC):
                 self._set_timer(STALL_S, self._stall)
 
     def _stall(self) -> None:
-        """Stop the deliveries, and close the stream unless the client catches up within the body timeout."""
         self.is_stalled = True
-        self._set_timer(self._settings.body_timeout_ms / 1000, self._close_unread)
-        self.on_stall_changed()
+        self._check_progress(None)
+        self.on_flow_changed()
+
+    def _check_progress(self, sent_before: int | None) -> None:
+        """Close the stream if the client has read nothing since the previous check."""
+        sent = self._written_bytes - self._unsent_bytes()
+        if sent_before is not None:
+            if sent <= sent_before:
+                detail = f"The client did not read for {self._unread_ms} ms."
+                self.close(CloseCode.NOT_READING, violation(CloseCode.NOT_READING, detail).problem)
+                return
+            self.heard_s = time.monotonic()  # it cannot respond to a ping that is behind the unsent output
+        self._set_timer(self._unread_ms / 1000, lambda: self._check_progress(sent))
 
     def resume_writing(self) -> None:
         """The client is reading again."""
@@ -289,13 +333,8 @@ class Channel(asyncio.Protocol, ABC):
         if self.is_open:
             self._cancel_timer()
             self._schedule_flush()
-            if self.is_stalled:
-                self.is_stalled = False
-                self.on_stall_changed()
-
-    def _close_unread(self) -> None:
-        detail = f"The client did not read for {self._settings.body_timeout_ms} ms."
-        self.close(CloseCode.NOT_READING, violation(CloseCode.NOT_READING, detail).problem)
+            self.is_stalled = False
+            self.on_flow_changed()
 
     # --- closing ------------------------------------------------------------------------------------------------------
 

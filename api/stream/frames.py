@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.request import JSON, MSGPACK
 from trimaran.api.native.receive import ConsumerIn
@@ -22,6 +23,12 @@ PING_INTERVAL_MS = 25_000
 """Silence after which a client is pinged. Pings are the main cost of idle streams, and some proxies drop a
 connection that is idle for 30 s.
 """
+SILENCE_MS = 3 * PING_INTERVAL_MS
+"""Silence after which a stream is closed, unless a subscription has chosen another limit."""
+SILENCE_MS_MIN, SILENCE_MS_MAX = 10_000, 12 * 3600 * 1000
+RETURN_AFTER_MS_MAX = 60_000
+FEATURES = ["one_per_group", "return_after_ms", "silence_ms"]
+"""The fields of a subscription that older releases refuse."""
 LIMITS = {
     "message_bytes_max": MESSAGE_BYTES_MAX,
     "frames_max": FRAMES_MAX,
@@ -112,6 +119,8 @@ class SubscribeIn(ConsumerIn):
     """The body of `Subscribe`."""
 
     credit: Annotated[int, msgspec.Meta(ge=0)] = 1
+    return_after_ms: Annotated[int, msgspec.Meta(ge=0, le=RETURN_AFTER_MS_MAX)] | UnsetType = UNSET
+    silence_ms: Annotated[int, msgspec.Meta(ge=SILENCE_MS_MIN, le=SILENCE_MS_MAX)] | UnsetType = UNSET
 
 
 Frame = Auth | Send | Publish | Ack | Nack | Extend | Subscribe | Credit | Unsubscribe

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from typing import TYPE_CHECKING
 
 from aiohttp import web
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from trimaran.api.access.authentication import forbidden, no_key, sign_in
 from trimaran.api.access.rights import Grant, Need, Right
@@ -17,7 +20,8 @@ from trimaran.api.stream import frames
 from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
-from trimaran.api.stream.subscriptions import Source, Subscription, join_pool
+from trimaran.api.stream.pools import PIECE_BYTES, Source, join_pool
+from trimaran.api.stream.subscriptions import Subscription
 from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -50,7 +54,8 @@ class Stream(Channel):
         super().connection_made(transport)
         assert self._upgrade is not None
         request, grant = self._upgrade
-        self.write("hello", 0, {"authenticated": grant is not None, "limits": frames.LIMITS})
+        hello = {"authenticated": grant is not None, "limits": frames.LIMITS, "features": frames.FEATURES}
+        self.write("hello", 0, hello)
         self._streams.add(self)
         if grant is not None and self.is_open:
             self._authenticate(request, grant)
@@ -85,8 +90,9 @@ class Stream(Channel):
             elif type(frame) is frames.Subscribe:
                 self._subscribe(caller, frame)
             else:
-                if type(frame) is frames.Unsubscribe and frame.subscription in self.subscriptions:
-                    self.subscriptions[frame.subscription].end()
+                if type(frame) is frames.Unsubscribe and (ended := self.subscriptions.get(frame.subscription)):
+                    ended.end()
+                    self._streams.departures.add(ended, ends_leases=False)
                 if frame.id:
                     self.write("ok", frame.id, {})
 
@@ -121,14 +127,16 @@ class Stream(Channel):
         except (Problem, ClusterError) as error:
             self.write("error", frame.id, caller.refuse(SUBSCRIBE, error, time.monotonic()))
             return
-        subscription = Subscription(self, self.subscriptions, frame.id, params.credit)
+        subscription = Subscription(self, self.subscriptions, caller.client.announcer, frame.id, params.credit)
         self.begin_request(len(frame.body))
         caller.start(self._start_subscription(caller, subscription, frame.queue, params, len(frame.body)))
 
     async def _start_subscription(
         self, caller: Caller, subscription: Subscription, queue: str, params: frames.SubscribeIn, body_bytes: int
     ) -> None:
-        started_s, form = time.monotonic(), self.encoding.form
+        started_s, form, response = time.monotonic(), self.encoding.form, {}
+        if params.return_after_ms is not UNSET and not params.consumer:  # its leases are found by the name
+            params.consumer = response["consumer"] = f"stream-{secrets.token_hex(8)}"
         try:
             if time_slice.is_used_up():
                 await time_slice.wait_for_next()
@@ -136,19 +144,31 @@ class Stream(Channel):
                 await caller.refresh()
             if not caller.grant.allows(need := Need(Right.RECEIVE, queue)):
                 raise forbidden(caller.grant, need)
-            source = Source(receive_of(queue, params, form), form == MSGPACK, params.body_json)
+            receive = receive_of(queue, params, form)
+            if receive.consumer:  # a consumer that has reconnected is present before the lookup has a response
+                subscription.consumer = queue, receive.consumer
+                subscription.refresh()
             lookup = caller.submitter.submit(caller.reservation, None, GetQueue(queue))
-            settings = (await caller.traced(SUBSCRIBE, lookup)).outcome.settings
+            found = (await caller.traced(SUBSCRIBE, lookup)).outcome
             self._check_capacity(caller)
         except Exception as error:
             subscription.end()
             self.write("error", subscription.id, caller.refuse(SUBSCRIBE, error, started_s))
         else:
             caller.meter.record_request(SUBSCRIBE, 200, time.monotonic() - started_s)
-            self.write("ok", subscription.id, {})
+            self.write("ok", subscription.id, response)
+            settings = found.settings
             if settings.groups or settings.concurrency_max or settings.single_active:
                 self.may_hold_acks = False
             if subscription.is_active:
+                if params.silence_ms is not UNSET:
+                    self.allow_silence(params.silence_ms)
+                if params.return_after_ms is not UNSET:
+                    subscription.return_after_ms = params.return_after_ms
+                lease_s = (receive.lease_ms or settings.lease_ms) / 1000
+                if settings.fifo and not receive.one_per_group:
+                    receive = replace(receive, bytes_max=PIECE_BYTES)
+                source = Source(receive, form == MSGPACK, params.body_json, found.created_ms, lease_s)
                 join_pool(caller, subscription, source, may_share=not settings.groups)
         finally:
             self.end_request(body_bytes)
@@ -166,15 +186,17 @@ class Stream(Channel):
         for subscription in list(self.subscriptions.values()):
             subscription.end()
 
-    def on_stall_changed(self) -> None:
+    def on_flow_changed(self) -> None:
         """Pause or continue the deliveries."""
         for subscription in self.subscriptions.values():
-            subscription.change_credit(0)
+            subscription.refresh()
 
     def on_closed(self, code: CloseCode) -> None:
         """See `Channel`."""
-        self._upgrade = None
+        self._upgrade, subscriptions = None, list(self.subscriptions.values())
         self.end_subscriptions()
+        for subscription in subscriptions:
+            self._streams.departures.add(subscription, ends_leases=True)
         self._streams.remove(self, code)
 
 

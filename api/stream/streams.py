@@ -18,7 +18,10 @@ from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
+from trimaran.api.native.submit import CLIENT
 from trimaran.api.stream.callers import TRACER, Caller
+from trimaran.api.stream.departures import Departures
+from trimaran.api.stream.paused_pools import PausedPools
 from trimaran.api.stream.websocket import CloseCode
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -27,7 +30,7 @@ if TYPE_CHECKING:
     from trimaran.api.stream.stream import Stream
 
 CHECK_S = 1.0
-"""How often idle streams are checked for silence and for revoked keys."""
+"""How often idle streams are checked for silence, for revoked keys and for paused subscriptions."""
 SILENCE_CHECK_ROUNDS = 3
 """Only every third check looks at each stream, which takes milliseconds if there are thousands."""
 
@@ -44,6 +47,8 @@ class Streams:
         self._tasks: set[asyncio.Task[None]] = set()
         self._checks: asyncio.Task[None] | None = None
         self._refreshing: dict[Caller, asyncio.Task[None]] = {}
+        self.departures = Departures(app[CLIENT], pending_max=2 * self._settings.connections_max)
+        self._paused_pools = PausedPools(app[CLIENT], self._settings.request_timeout_ms, self.start)
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work`, which must handle all its errors, in a task that the shutdown waits for."""
@@ -90,6 +95,7 @@ class Streams:
             await asyncio.sleep(CHECK_S)
             rounds += 1
             self.check_callers()
+            self.check_pools(time.monotonic())
             if rounds % SILENCE_CHECK_ROUNDS == 0:
                 await self.check_silence(time.monotonic())
         self._checks = None
@@ -99,6 +105,10 @@ class Streams:
         for caller in self._callers.values():
             if not caller.is_current() and caller.client.access_index() is not None and caller not in self._refreshing:
                 self._refreshing[caller] = self.start(self._refresh(caller))
+
+    def check_pools(self, now_s: float) -> None:
+        """Keep the queues of paused subscriptions alive, and end the subscriptions whose queues have been deleted."""
+        self._paused_pools.check((pool for caller in self._callers.values() for pool in caller.pools.values()), now_s)
 
     async def _refresh(self, caller: Caller) -> None:
         with contextlib.suppress(Problem, ClusterError):  # the streams are closed, or the next check tries again
@@ -126,6 +136,7 @@ class Streams:
     async def close(self) -> None:
         """Refuse further requests, wait for those in flight, and close all streams."""
         self.is_closing = True
+        self.departures.close()
         if self._checks is not None:
             self._checks.cancel()
         if self._tasks:

@@ -12,7 +12,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
 from tests.stream.peer import bodies, connect, counts, receipts, streams_of, until
 from trimaran.api.access import key_cache
-from trimaran.api.stream import subscriptions
+from trimaran.api.stream import pools
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 from trimaran.storage.operations.send import Send
@@ -191,7 +191,7 @@ async def test_different_keys_share_no_lease_and_no_idempotency_key(keyed: Gatew
 async def test_request_quota_refuses_frames_and_pauses_subscriptions(
     keyless: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscriptions, "retry_after_s", lambda _: 0.01)
+    monkeypatch.setattr(pools, "retry_after_s", lambda _: 0.01)
     await send(keyless, "jobs", "a", "b")
     async with connect(keyless) as peer:
         await peer.subscribe(1, "jobs")

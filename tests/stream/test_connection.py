@@ -21,7 +21,7 @@ from tests.api.validated_requests import ask, send
 from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of, until
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.stream import channel
+from trimaran.api.stream import channel, pools
 from trimaran.api.stream.frames import FRAMES_MAX, MESSAGE_BYTES_MAX, REQUESTS_MAX
 from trimaran.api.stream.websocket import CloseCode
 from trimaran.storage.operations.queues import PutQueue
@@ -84,7 +84,7 @@ def test_stream_works_over_https_on_the_nodes_event_loop(place: Place) -> None:
             [stream] = server._streams.open
             peer.socket._conn.transport.pause_reading()
             await peer.write(["credit", 0, 1, 39])
-            await until(lambda: stream.is_congested and stream._output.size > MIB)
+            await until(lambda: stream.is_congested and stream._output.size > 0)
             peer.socket._conn.transport.resume_reading()
             assert bodies(await peer.messages(1, 39)) == [body] * 39
             closing = asyncio.create_task(server.close())
@@ -178,26 +178,25 @@ async def test_fragmented_message_may_have_a_ping_in_between(node: Gateway) -> N
         await reader.readuntil(b"message_id")
 
 
-@pytest.mark.parametrize(("stall_s", "stall_bytes"), [(0.01, 100 * MIB), (3600, MIB)])
-async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(
-    monkeypatch: pytest.MonkeyPatch, stall_s: float, stall_bytes: int
-) -> None:
-    monkeypatch.setattr(channel, "STALL_S", stall_s)
-    monkeypatch.setattr(channel, "STALL_BYTES", stall_bytes)
+async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(channel, "STALL_S", 0.01)
     async with gateway() as node, raw(node) as (_, writer):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         writer.write(packed(["subscribe", 1, "jobs", {"credit": 10_000}]))
         await node.client.waiting.wait()
         [stream] = streams_of(node).open
         await send(node, "jobs", *["a" * 200_000] * 10)
-        await until(lambda: node.budget.held > MIB and stream.is_stalled)
+        await until(lambda: stream.is_stalled and not streams_of(node)._tasks)
+        ready, leased = await counts(node)
+        assert (0 < node.budget.held < MIB, ready >= 7) == (True, True)
         await send(node, "jobs", *"bcd")
         async with connect(node, MSGPACK) as other:  # the same pool
             await other.subscribe(1, "jobs", credit=100)
-            assert bodies(await other.messages(1, 3)) == ["b", "c", "d"]
-            assert stream.subscriptions[1].credit == 10_000 - 10
+            assert bodies(await other.messages(1, ready + 3))[ready:] == ["b", "c", "d"]
+            assert stream.subscriptions[1].credit == 10_000 - leased
             assert stream._timer.when() - asyncio.get_running_loop().time() <= 30
-            stream._timer._run()
+            for _ in range(2):  # the kernel may have taken a little more since the stall
+                stream._timer._run()
             assert node._server.meter.stream_closes == {1008: 1}
             writer.transport.abort()
             await until(lambda: node.budget.held == 0)
@@ -207,10 +206,10 @@ async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(
 async def test_slow_reader_gets_all_messages_in_order(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, stalls: bool
 ) -> None:
-    monkeypatch.setattr(channel, "STALL_S", 3600)
-    monkeypatch.setattr(channel, "STALL_BYTES", 1 if stalls else 100 * MIB)
+    monkeypatch.setattr(channel, "STALL_S", 0 if stalls else 3600)
+    monkeypatch.setattr(pools, "HOLD_S", 3600)
     async with connect(node, MSGPACK) as peer:
-        await peer.subscribe(1, "jobs", credit=1000)
+        await peer.subscribe(1, "jobs", credit=1000, lease_ms=3_600_000)
         [stream], sent = streams_of(node).open, 0
         while not stream.is_congested:
             sent += 5
@@ -279,7 +278,7 @@ async def test_memory_budget_slows_a_busy_stream_and_closes_one_that_does_not_fi
 
 
 async def test_memory_budget_pauses_a_subscription(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran.api.stream.subscriptions.retry_after_s", lambda _: 0.01)
+    monkeypatch.setattr("trimaran.api.stream.pools.retry_after_s", lambda _: 0.01)
     await send(node, "jobs", "a")
     node.budget.large.swap("127.0.0.1", 0, node.budget.large.share)
     async with connect(node) as peer:

@@ -7,7 +7,7 @@ from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.validated_requests import ask, send
 from tests.stream.peer import JSON, MSGPACK, bodies, connect, counts, receipts, streams_of, until
 from trimaran.api.stream import callers
-from trimaran.api.stream.frames import LIMITS
+from trimaran.api.stream.frames import FEATURES, LIMITS
 from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
@@ -18,7 +18,7 @@ both = pytest.mark.parametrize("subprotocol", [JSON, MSGPACK])
 @both
 async def test_stream_sends_delivers_and_settles(node: Gateway, subprotocol: str) -> None:
     async with connect(node, subprotocol) as peer:
-        assert peer.hello == {"authenticated": True, "limits": LIMITS}
+        assert peer.hello == {"authenticated": True, "limits": LIMITS, "features": FEATURES}
         sent = await peer.call("send", "jobs", {"messages": [{"body": "a"}, {"body": "ü", "attributes": {"n": 1}}]})
         assert [each["message_id"] for each in sent["messages"]] == [1, 2]
         await peer.subscribe(1, "jobs", credit=3)

@@ -92,7 +92,7 @@ async def test_messages_whose_credit_was_withdrawn_are_released_without_an_attem
         formatting.set()
         await proceed.wait()
 
-    monkeypatch.setattr("trimaran.api.stream.subscriptions.unquote_json", slow_formatting)
+    monkeypatch.setattr("trimaran.api.stream.pools.unquote_json", slow_formatting)
     await send(node, "jobs", *"abc")
     async with connect(node) as peer:
         await peer.subscribe(1, "jobs", credit=3, body_json=True)
@@ -134,12 +134,13 @@ async def test_pool_is_not_shared_by_subscriptions_that_differ(node: Gateway) ->
 
 @pytest.mark.parametrize("is_recreated", [False, True])
 async def test_fifo_group_goes_to_one_subscription_at_a_time(node: Gateway, is_recreated: bool) -> None:
-    """With `is_recreated`, the subscriptions began on an ordinary queue of the same name, and share a pool."""
+    """With `is_recreated`, the subscriptions share a pool: they began on an ordinary queue of the same name and age."""
     await ask(node, "PUT", "/v1/queues/line", {"fifo": not is_recreated})
     async with connect(node) as peer:
         for number in (1, 2, 3):
             await peer.subscribe(number, "line", credit=0)
         if is_recreated:
+            streams_of(node)._checks.cancel()  # a check between the next two requests would end the subscriptions
             await ask(node, "DELETE", "/v1/queues/line")
             await ask(node, "PUT", "/v1/queues/line", {"fifo": True})
         batch = [{"body": str(number), "group": "g"} for number in range(6)]

@@ -119,7 +119,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         int, _setting("How long a request waits for the cluster before it fails with 503.", ge=100, le=120_000)
     ] = 10_000
     header_timeout_ms: Annotated[int, _setting("How long a client may take to send request headers.", ge=100)] = 10_000
-    body_timeout_ms: Annotated[int, _setting("How long a client may take to send a request's body.", ge=100)] = 30_000
+    body_timeout_ms: Annotated[
+        int, _setting("How long a client may take for 16 KiB of a request's body, or pause in reading.", ge=100)
+    ] = 30_000
     connections_max: Annotated[int, _setting("Maximum client connections for each gateway.", ge=1, le=1_000_000)] = (
         10_000
     )

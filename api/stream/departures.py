@@ -1,0 +1,82 @@
+"""Ends the leases of a consumer whose stream has ended, if its subscription asked for that.
+
+A lease records the name of its consumer, so the gateway tracks no messages. After the grace period it asks the leader
+for the leases under that name. The leader lists none if the consumer is subscribed again, on any node
+(`cluster.presence`). It therefore does not matter whether this gateway notices the end before or after the consumer
+has reconnected. The leases end as if they had expired, so each counts as an attempt.
+
+After `unsubscribe` the leases stay, but the consumer still stops being the active one of a single-active queue.
+
+Whenever a step fails, the leases simply run to their end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from trimaran.api.stream.subscriptions import Subscription
+from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.presence import Consumer
+from trimaran.storage.operations.checks import SPANS_MAX
+from trimaran.storage.operations.receive import DeactivateConsumer
+from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
+from trimaran.storage.operations.settle import Extend
+
+TIMEOUT_MS = 2000
+"""The timeout of each step. A step that waited for a leader would not leave the consumer any time to reconnect."""
+GRACE_PERIODS_MAX = 5
+"""The grace period starts again if the cluster was unavailable, because no consumer can subscribe then."""
+SCANS_MAX = 100
+
+
+class Departures:
+    """The consumers of one gateway that are in their grace period."""
+
+    def __init__(self, client: ClusterClient, pending_max: int) -> None:
+        self._client, self._pending_max = client, pending_max
+        self._pending: dict[Consumer, asyncio.Task[None]] = {}
+
+    def add(self, subscription: Subscription, *, ends_leases: bool) -> None:
+        """Start or restart the grace period for a subscription that has ended, if it asked for one."""
+        consumer, grace_ms = subscription.consumer, subscription.return_after_ms
+        if consumer is None or grace_ms is None or (consumer in self._pending and not ends_leases):
+            return
+        if (earlier := self._pending.pop(consumer, None)) is not None:
+            earlier.cancel()
+        if len(self._pending) < self._pending_max:
+            self._pending[consumer] = asyncio.create_task(self._run(consumer, grace_ms, ends_leases=ends_leases))
+
+    def close(self) -> None:
+        """Abandon all grace periods, because the gateway is stopping."""
+        while self._pending:
+            self._pending.popitem()[1].cancel()
+
+    async def _run(self, consumer: Consumer, grace_ms: int, *, ends_leases: bool) -> None:
+        for _ in range(GRACE_PERIODS_MAX):
+            leaders = self._leaders()
+            await asyncio.sleep(grace_ms / 1000)
+            if self._leaders() == leaders:
+                with suppress(ClusterError):
+                    if consumer not in self._client.announcer and (not ends_leases or await self._end_leases(consumer)):
+                        await self._client.submit(DeactivateConsumer(*consumer), timeout_ms=TIMEOUT_MS)
+                    break
+        del self._pending[consumer]
+
+    def _leaders(self) -> list[tuple[str | None, int]]:
+        return [(shard.leader, shard.term) for shard in self._client.status().shards]
+
+    async def _end_leases(self, consumer: Consumer) -> bool:
+        """End a consumer's leases, and return True, unless it is present."""
+        client, (queue, name), start = self._client, consumer, b""
+        for _ in range(SCANS_MAX):
+            found = (await client.submit(FindAbandonedLeases(queue, name, start), timeout_ms=TIMEOUT_MS)).outcome
+            if not isinstance(found, AbandonedLeases) or found.is_present:  # refused: no queue, or a low level
+                return False
+            for first in range(0, len(found.claims), SPANS_MAX):
+                await client.submit(Extend(queue, found.claims[first : first + SPANS_MAX], 0), timeout_ms=TIMEOUT_MS)
+            if found.resume is None:
+                break
+            start = found.resume
+        return True
