@@ -121,7 +121,7 @@ class _Consumer(Consumer):
         self._finished: deque[AsyncMessage[Any]] = deque()
         """The messages that worker threads have finished, and that the event loop has yet to ack."""
         self._is_acking = False
-        in_background(self._intake.start())
+        in_background(self._intake.start("dramatiq"))
 
     def __next__(self) -> MessageProxy | None:
         if (proxy := self._take()) is not None:

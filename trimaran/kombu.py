@@ -25,6 +25,7 @@ import trimaran
 from trimaran import APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
 from trimaran.adapters.amqp_arguments import warn_ignored
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards
+from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
 from trimaran.client.names import KEY_BYTES_MAX, sanitize_name
@@ -118,6 +119,8 @@ class Channel(Topology):
     ) -> None:
         """Start fetching messages from a queue for `callback`."""
         warn_ignored("consumer", options.get("arguments"))
+        if (info := self._info(queue)) is not None:
+            warn_celery_about_rules(info)
         target = self._queue(queue)
         self._consumers[consumer_tag] = queue
         self._callbacks[target.name] = callback, no_ack

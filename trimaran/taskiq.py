@@ -107,7 +107,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
 async def _start(intake: Intake) -> None:
     while True:
         try:
-            return await intake.start()
+            return await intake.start("taskiq")
         except Unavailable as error:
             log.warning("waiting for the cluster: %s", error)
 

@@ -361,6 +361,16 @@ async def test_max_tasks_of_one_keeps_the_concurrency_limit_and_takes_large_argu
     assert [await result(job) for job in (first, *jobs)] == ["end", 900_000, 900_000]
 
 
+async def test_supervisor_is_present_for_its_process_but_not_for_one_that_cannot_start(work):
+    subscriptions = work.client.node.shard.announcer._counts
+    work.start(WORK_IMPORT_ONCE=str(work.directory / "imported"))
+    await work.until(lambda: list(subscriptions.values()) == [2, 2], "both have subscribed under one name")
+    [(_, _, pid)] = work.runs("start")
+    os.kill(pid, signal.SIGKILL)
+    await work.until(lambda: not subscriptions, "the consumer is absent")
+    assert work.processes[-1].poll() is None
+
+
 @extended
 async def test_task_process_that_cannot_start_postpones_the_job(work):
     work.start(WORK_IMPORT_ONCE=str(work.directory / "imported"))

@@ -73,7 +73,7 @@ async def ended(process: subprocess.Popen[bytes]) -> int:
 
 
 async def test_killed_worker_leaves_its_tasks_to_another(cluster: Cluster, ledger: Ledger) -> None:
-    with worker(ledger, lease="3s") as first:
+    with worker(ledger, lease="10m") as first:
         done = [await shop.quick.aenqueue(number) for number in range(5)]
         assert [await job.result(TIMEOUT_S) for job in done] == list(range(5))
         left = await shop.wait.aenqueue("end")

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from trimaran.adapters.queue_rules import warn_about_rules
 from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.prefetcher import Prefetcher
@@ -51,12 +52,13 @@ class Intake:
         self.error: Exception | None = None
         """An error that retrying will not cure, such as a revoked access key."""
 
-    async def start(self) -> None:
-        """Create the queue if it does not exist, and start fetching."""
+    async def start(self, framework: str = "the framework") -> None:
+        """Create the queue if it does not exist, and start fetching. Warnings name the `framework`."""
         await self._queue.create()
-        lease = lease_of(await self._queue.info())
+        info = await self._queue.info()
+        warn_about_rules(framework, info)
         await self._prefetcher.resume(self._prefetch)
-        await self._prefetcher.add_queue(self._queue, lease)
+        await self._prefetcher.add_queue(self._queue, lease_of(info))
         self._reviewer = asyncio.create_task(self._review())
 
     def take(self) -> AsyncMessage[Any] | None:

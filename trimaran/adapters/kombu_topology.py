@@ -52,7 +52,7 @@ class Topology(virtual.Channel):
         self._expiring: dict[str, dict[str, Any]] = {}
         """The settings of the declared queues that the cluster deletes when they are unused."""
         self._renewed_s: dict[str, float] = {}
-        self._leases: dict[str, float] = {}
+        self._infos: dict[str, dict[str, Any]] = {}
 
     # Queues
 
@@ -80,7 +80,7 @@ class Topology(virtual.Channel):
             self._create(queue, settings)
             ready = 0
         else:
-            ready, self._leases[queue] = info["ready"], lease_of(info)
+            ready, self._infos[queue] = info["ready"], info
             if not passive and (expiry_ms := info["settings"].get(f"{EXPIRY}_ms")):
                 self._renew(queue, expiry_ms / 1000)
         if passive:
@@ -139,15 +139,20 @@ class Topology(virtual.Channel):
         _DELETE_AT_EXIT.pop((os.getpid(), self._queue(queue).name), None)
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
-        for known in (self._expiring, self._renewed_s, self._leases):
+        for known in (self._expiring, self._renewed_s, self._infos):
             known.pop(queue, None)
 
-    def _lease(self, queue: str) -> float | None:
-        """Return the queue's lease setting in seconds, as of its last declaration."""
-        if queue not in self._leases:
+    def _info(self, queue: str) -> dict[str, Any] | None:
+        """Return the queue's description as of its last declaration, or None if it does not exist."""
+        if queue not in self._infos:
             with suppress(NotFound):
-                self._leases[queue] = lease_of(self._queue(queue).info())
-        return self._leases.get(queue)
+                self._infos[queue] = self._queue(queue).info()
+        return self._infos.get(queue)
+
+    def _lease(self, queue: str) -> float | None:
+        """Return the queue's lease setting in seconds."""
+        info = self._info(queue)
+        return None if info is None else lease_of(info)
 
     def _size(self, queue: str) -> int:
         return int(self._queue(queue).info()["ready"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
@@ -12,7 +13,7 @@ from uuid import uuid4
 from trimaran.client.base_client import BaseClient
 from trimaran.client.batcher import Batcher
 from trimaran.client.codec import BodyCodec
-from trimaran.client.errors import NotFound, TrimaranError
+from trimaran.client.errors import APIError, NotFound, TrimaranError
 from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.nodes import Response
 
@@ -20,6 +21,10 @@ T = TypeVar("T")
 RECEIPT_BYTES = 40
 ACKS_BYTES_MAX = 100_000
 """Size limit for a batch of acks, slightly below the nodes' limit for requests that carry no messages."""
+NEW_FIELDS = ("bytes_max", "one_per_group")
+"""The fields of a receive that nodes up to release 0.2.0 refuse."""
+OLD_NODE_S = 60.0
+"""How long those fields are omitted after a refusal."""
 
 
 class Ack(NamedTuple):
@@ -92,6 +97,17 @@ class BaseQueue(Generic[T]):
         return NotFound(rejection.status, rejection.problem | overrides)
 
     async def _receive(self, params: dict[str, Any]) -> Response:
+        nodes = self.client.nodes
+        if time.monotonic() - nodes.old_node_seen_s > OLD_NODE_S:
+            try:
+                return await self._receive_exactly(params)
+            except APIError as rejection:
+                if not any(f"unknown field `{name}`" in str(rejection) for name in NEW_FIELDS):
+                    raise
+                nodes.old_node_seen_s = time.monotonic()
+        return await self._receive_exactly({name: value for name, value in params.items() if name not in NEW_FIELDS})
+
+    async def _receive_exactly(self, params: dict[str, Any]) -> Response:
         idempotency_key = str(uuid4())
         try:
             return await self.post("receive", params, idempotency_key=idempotency_key)

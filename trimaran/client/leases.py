@@ -106,6 +106,13 @@ class Leases:
         message.lease_deadline_s = max(message.lease_deadline_s, now_s() + message.lease_ms / 1000 / 2)
         self.track(message)
 
+    def verify(self, queue: SourceQueue) -> None:
+        """Extend the leases in a queue at the next tick, which shows whether they are still held."""
+        for message in list(self._held.values()):
+            if message.queue is queue:
+                due_s = now_s() + message.lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR)
+                message.lease_deadline_s = min(message.lease_deadline_s, due_s)
+
     def _due(self) -> list[list[LeasedMessage]]:
         """Return the messages that are due for extension, grouped by request. Marks expired leases as lost."""
         groups: dict[tuple[str, int], list[LeasedMessage]] = defaultdict(list)

@@ -84,6 +84,8 @@ class AsyncMessage(BaseMessage[T]):
 
     result: str | None = None
     """The note to store with the ack when the `async with` block succeeds."""
+    _on_return: Callable[[AsyncMessage[T]], None] | None = None
+    """Called when the message goes back to its queue, by a nack or because its lease was lost."""
     logs_failure = True
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
 
@@ -173,6 +175,8 @@ class AsyncMessage(BaseMessage[T]):
 
     async def _nack(self, reason: str, fields: dict[str, Any]) -> None:
         self._untrack()
+        if self._on_return is not None:
+            self._on_return(self)
         reason = reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
         response = await self.queue.post(
             "nack", {"receipts": [self.receipt], "reason": reason, **fields}, deduplicate=False
@@ -212,6 +216,8 @@ class AsyncMessage(BaseMessage[T]):
         """Internal: record that the lease was lost, and cancel the task that is processing the message."""
         self.is_lost, self._lost_reason = True, reason
         self._untrack()
+        if self._on_return is not None:
+            self._on_return(self)
         if self._worker is not None:
             self._worker.cancel()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import logging
+import math
 import os
 import re
 import ssl
@@ -32,6 +33,7 @@ from trimaran.client.transport.attempts import (
     describe,
     interpret,
 )
+from trimaran.client.transport.progress import exchange
 from trimaran.client.transport.resolver import Resolver
 from trimaran.client.transport.stream import Stream, StreamBrokenError
 from trimaran.client.transport.streams import Streams, frame_for
@@ -102,6 +104,8 @@ class Nodes:
         self._uses_stream = uses_stream
         self._streams: Streams | None = None
         self._has_logged_outage = False
+        self.old_node_seen_s = -math.inf
+        """When a node last refused a field of a receive that its release does not know."""
 
     async def close(self) -> None:
         """Close the connections."""
@@ -111,10 +115,15 @@ class Nodes:
             self._finalizer.detach()
             await _close(http, streams)
 
-    async def stream(self) -> Stream | None:
-        """Return the stream for a subscription, opening it if necessary. None means that HTTP must be used."""
+    async def stream(self, *, is_urgent: bool = False) -> Stream | None:
+        """Return the stream for a subscription, opening it if necessary. None means that HTTP must be used.
+
+        With `is_urgent`, a recent failure does not delay the next attempt to open it.
+        """
         await self._session()
-        return None if self._streams is None else await self._streams.for_subscription(self.urls[0])
+        return (
+            None if self._streams is None else await self._streams.for_subscription(self.urls[0], is_urgent=is_urgent)
+        )
 
     def accepts_carried_acks(self) -> bool:
         """Whether the preferred node is known to accept acks in a receive."""
@@ -263,17 +272,13 @@ class Nodes:
 
     async def _attempt_by_http(self, url: str, request: Request) -> Any:
         http = await self._session()
-        timeout = aiohttp.ClientTimeout(total=request.timeout_s, connect=CONNECT_TIMEOUT_S)
         try:
-            async with http.request(
-                request.method,
-                url + request.path,
-                data=request.data,
+            response, data = await exchange(
+                *(http, request.method, url + request.path, request.data, request.timeout_s),
                 headers=request.headers,
-                timeout=timeout,
+                timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
                 allow_redirects=False,
-            ) as response:
-                data = await response.read()
+            )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             raise RetryableError(
                 describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)

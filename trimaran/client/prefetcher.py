@@ -12,12 +12,15 @@ from trimaran.client.errors import LeaseLost, TrimaranError
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration
 from trimaran.client.queues import LEASE_S, AsyncQueue
-from trimaran.client.subscription import Subscription, receive_params
+from trimaran.client.subscription import Subscription
+from trimaran.client.workers import new_worker_name, return_after_s, worker_params
 
 DEFAULT_BUFFER_SIZE = 100
 """Maximum number of buffered messages for a consumer without a prefetch limit."""
 BUFFER_SIZE_MAX = 500
 """Maximum number of buffered messages, however high the consumer's prefetch limit is."""
+GRACE_MARGIN_S = 0.3
+"""The worker gives up this long before its grace period ends: the node may have noticed the disconnect first."""
 log = logging.getLogger("trimaran")
 
 
@@ -26,15 +29,31 @@ class Prefetcher:
 
     A single queue has a subscription whose credit is the free capacity. Several queues share that capacity: those with
     messages are polled round-robin, each for as many messages as fit, and the empty ones have a credit of one.
+
+    Its messages are handled concurrently, so it takes one message of a FIFO group at a time. If its stream breaks and
+    it cannot subscribe again within the grace period, the cluster passes its messages on (`trimaran.client.workers`).
     """
 
-    def __init__(self, notify: Callable[[Exception | None], None], lease: Duration = LEASE_S) -> None:
+    def __init__(
+        self,
+        notify: Callable[[Exception | None], None],
+        lease: Duration = LEASE_S,
+        *,
+        name: str = "",
+        can_stop: Callable[[AsyncMessage[str]], bool] = lambda message: False,
+    ) -> None:
         """Create a prefetcher without queues.
 
         Args:
             notify: Called with None when messages arrive, or with the error that interrupted fetching.
-            lease: The lease duration, which is how soon other consumers get the messages if this process dies.
+            lease: The lease duration, which is how soon other consumers get the messages if this machine is lost.
+            name: The consumer's name. By default it is a new one.
+            can_stop: Returns whether marking an unsettled message as lost stops its processing.
         """
+        self.name, self._grace_s, self._can_stop = name or new_worker_name(), return_after_s(), can_stop
+        self._grace_timers: dict[AsyncQueue[str], asyncio.TimerHandle] = {}
+        self._lingering: list[tuple[AsyncQueue[str], Subscription[str]]] = []
+        """The subscriptions of removed queues, which stay without credit while messages are unsettled."""
         self.prefetch = 0
         """Maximum number of messages that are buffered or unsettled; 0 means unlimited."""
         self.fetched: dict[str, AsyncMessage[str]] = {}
@@ -42,7 +61,6 @@ class Prefetcher:
         self.unsettled: dict[str, AsyncMessage[str]] = {}
         self._notify, self._lease = notify, lease
         self._queues: list[AsyncQueue[str]] = []
-        self._leases: dict[AsyncQueue[str], Duration] = {}
         self._subscriptions: dict[AsyncQueue[str], Subscription[str]] = {}
         self._changed, self._polling = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -69,12 +87,13 @@ class Prefetcher:
 
         `lease` replaces the prefetcher's lease duration for this queue.
         """
-        self._leases[queue] = lease or self._lease
         if queue not in self._subscriptions:
             for other in self._subscriptions.values():
                 other.set_credit(min(other.credit, 1))
-            params, deliver = receive_params(self._leases[queue]), partial(self._on_messages, queue)
-            self._subscriptions[queue] = Subscription(queue, params, deliver, self._on_stop)
+            params = worker_params(self.name, lease or self._lease, self._grace_s)
+            deliver, on_presence = partial(self._on_messages, queue), partial(self._on_presence, queue)
+            self._subscriptions[queue] = Subscription(queue, params, deliver, self._on_stop, on_presence)
+            self._subscriptions[queue].start()
         self._queues.insert(0, queue)
         self._changed.set()
         if self._task is None:
@@ -85,19 +104,22 @@ class Prefetcher:
         async with self._polling:
             self._queues.remove(queue)
             if queue not in self._queues:
-                del self._leases[queue]
-                await self._subscriptions.pop(queue).stop()
+                subscription = self._subscriptions.pop(queue)
+                subscription.set_credit(0)
+                self._lingering.append((queue, subscription))
+                await self._stop_lingering()
                 self._changed.set()
-            unseen = [message for message in list(self.fetched.values()) if message.queue is queue]
-            await self._release(queue, unseen)
+            await self._release(queue, _of_queue(self.fetched, queue))
 
     async def close(self) -> None:
         """Stop fetching, and release all buffered and unsettled messages."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait({self._task})
-        for subscription in list(self._subscriptions.values()):
+        for subscription in [*self._subscriptions.values(), *(each for _, each in self._lingering)]:
             await subscription.stop()
+        for timer in self._grace_timers.values():
+            timer.cancel()
         for queue in self._queues[:1]:
             await self._release(queue, [*self.fetched.values(), *self.unsettled.values()])
 
@@ -118,7 +140,7 @@ class Prefetcher:
 
     async def get(self, queue: AsyncQueue[str], lease: Duration | None = None) -> AsyncMessage[str] | None:
         """Receive one message without waiting, or return None if the queue is empty."""
-        for message in await queue.receive_batch(wait=0, lease=lease or self._lease):
+        for message in await queue.receive_batch(wait=0, lease=lease or self._lease, consumer=self.name):
             self.unsettled[message.receipt] = message
             return message
         return None
@@ -138,12 +160,16 @@ class Prefetcher:
 
     async def _run(self) -> None:
         try:
+            for subscription in self._subscriptions.values():
+                subscription.start()  # An error has stopped it.
             await self._poll()  # Further queues are usually added meanwhile, before one gets all of the capacity.
             while True:
                 self._changed.clear()
                 error, self._error = self._error, None
                 if error is not None:
                     raise error
+                if self._lingering:
+                    await self._stop_lingering()
                 if len(self._subscriptions) == 1 or not await self._poll():
                     self._grant_credit()
                     await self._changed.wait()
@@ -156,9 +182,8 @@ class Prefetcher:
             for queue in list(self._queues):
                 if not self._wants_more:
                     return False
-                if not self._subscriptions[queue].credit and (
-                    messages := await queue.receive_batch(self.capacity, wait=0, lease=self._leases[queue])
-                ):
+                subscription = self._subscriptions[queue]
+                if not subscription.credit and (messages := await subscription.poll(self.capacity)):
                     self._on_messages(queue, messages)
                     return True
             return False
@@ -181,6 +206,30 @@ class Prefetcher:
         else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
             queue.client.start_release(messages)
 
+    async def _stop_lingering(self) -> None:
+        for entry in list(self._lingering):
+            if entry in self._lingering and not _of_queue(self.unsettled, entry[0]):
+                await entry[1].stop()
+                self._lingering = [each for each in self._lingering if each is not entry]
+
+    def _on_presence(self, queue: AsyncQueue[str], is_present: bool) -> None:
+        timer = self._grace_timers.get(queue)
+        if not is_present and timer is None and self._grace_s is not None:
+            loop = asyncio.get_running_loop()
+            self._grace_timers[queue] = loop.call_later(self._grace_s - GRACE_MARGIN_S, self._give_up, queue)
+        elif is_present and timer is not None:
+            self._grace_timers.pop(queue).cancel()
+            queue.client.leases.verify(queue)
+
+    def _give_up(self, queue: AsyncQueue[str]) -> None:
+        """Stop the work on a queue's messages as far as possible, because other consumers may be about to get them."""
+        buffered = [each for each in _of_queue(self.fetched, queue) if self.fetched.pop(each.receipt, None)]
+        stopped = [each for each in _of_queue(self.unsettled, queue) if each.is_held and self._can_stop(each)]
+        queue.client.start_release([*buffered, *stopped])  # If they are still leased, this saves their attempt.
+        for message in stopped:
+            message.mark_lost("the connection to the cluster broke, and could not be restored in time")
+        self._changed.set()
+
     def _on_stop(self, error: Exception | None) -> None:
         self._error = self._error or error
         self._changed.set()
@@ -191,3 +240,7 @@ class Prefetcher:
             self.fetched.pop(message.receipt, None)
             self.unsettled.pop(message.receipt, None)
         await queue.client.release(messages)
+
+
+def _of_queue(messages: dict[str, AsyncMessage[str]], queue: AsyncQueue[str]) -> list[AsyncMessage[str]]:
+    return [message for message in list(messages.values()) if message.queue is queue]

@@ -106,12 +106,20 @@ class Receiver(Generic[T]):
             self._watch()
 
     def _on_messages(self, messages: list[AsyncMessage[T]]) -> None:
+        for message in messages:
+            if message.group:
+                message._on_return = self._release_successors
         self._fetched.extend(messages)
         if self._streak < SHORT_WORK_STREAK:
             self._subscription.set_credit(0)
         if self._subscription.credit or not self._is_waiting:
             self._watch()
         self._changed.set()
+
+    def _release_successors(self, failed: AsyncMessage[T]) -> None:
+        """Release the prefetched messages that follow a message in its group, so that they do not overtake it."""
+        following = [each for each in self._fetched.copy() if each.group == failed.group and each.id > failed.id]
+        self._queue.client.start_release(following)
 
     def _watch(self) -> None:
         if self._away_timer is None and not self._is_closed:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
@@ -17,6 +20,14 @@ from trimaran.client.transport.stream import Stream
 T = TypeVar("T")
 WAIT_S = 20.0
 """The duration of a long poll."""
+POLL_BYTES_MAX = 512 * 1024
+"""The size of the messages in one poll. Their leases run during the transfer, which takes four seconds at 1 Mbit/s."""
+STREAM_FIELDS = ("return_after_ms", "silence_ms")
+"""The fields of a subscription that a receive does not have."""
+ABSENT_SUFFIX = "-polling"
+"""Distinguishes the leases that a consumer takes while it has lost its subscription. No node ends those early."""
+HURRIED_S, UNHURRIED_S = 0.1, 5.0
+"""The interval between attempts to become present: while the consumer's leases are at stake, and otherwise."""
 
 
 def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -30,10 +41,13 @@ class Subscription(Generic[T]):
 
     Args:
         queue: The queue to receive from.
-        params: The result of `receive_params`.
+        params: The result of `receive_params`, and any further fields of a subscription. With `return_after_ms`, it
+            stays subscribed even without credit, because that keeps the consumer's leases.
         deliver: Called with new messages. After credit was lowered, messages that were on their way still arrive.
         on_stop: Called with the error that stopped the subscription, or with None after the client was closed. The
             credit is then 0, and `set_credit` starts it again.
+        on_presence: With `return_after_ms`, called with False when the node may have started that grace period, and
+            with True when a node has accepted the subscription.
     """
 
     def __init__(
@@ -42,8 +56,15 @@ class Subscription(Generic[T]):
         params: dict[str, Any],
         deliver: Callable[[list[AsyncMessage[T]]], None],
         on_stop: Callable[[Exception | None], None],
+        on_presence: Callable[[bool], None] = lambda is_present: None,
     ) -> None:
         self._queue, self._params, self._deliver, self.on_stop = queue, params, deliver, on_stop
+        self._on_presence, self._stays = on_presence, "return_after_ms" in params
+        self._accepted: tuple[Stream, int] | None = None
+        """The latest subscription that a node has accepted with `return_after_ms`."""
+        self._hurry_until_s = -math.inf
+        self._is_absent = False
+        """Whether that subscription has ended, so that a node may end the leases under this consumer's name."""
         self.credit = 0
         """The number of messages that are still to be delivered."""
         self._task: asyncio.Task[None] | None = None
@@ -60,11 +81,20 @@ class Subscription(Generic[T]):
                 self._pushing[0].add_credit(self._pushing[1], change)
         elif credit:
             self._has_credit.set()
-            if self._task is None:
-                self._task = asyncio.create_task(self._run())
-                self._queue.client.subscriptions.add(self)
-            elif self._is_between_polls and self._queue.client.nodes.accepts_carried_acks():
+            if self._is_between_polls and self._queue.client.nodes.accepts_carried_acks():
                 self._queue.ack_carriers[self] = None
+            self.start()
+
+    def start(self) -> None:
+        """Start the subscription unless it is running. Setting a credit does that too."""
+        if self._task is None:
+            self._task = asyncio.create_task(self._run())
+            self._queue.client.subscriptions.add(self)
+
+    async def poll(self, count: int) -> list[AsyncMessage[T]]:
+        """Receive up to `count` messages without waiting, regardless of the credit."""
+        document, is_repeat = await self._queue._receive(self._poll_params(count, 0))
+        return self._wrap(document["messages"], is_repeat=is_repeat)
 
     async def stop(self) -> None:
         """Stop delivering. Messages that were on their way are released, and `BaseClient.release` waits for that."""
@@ -84,13 +114,14 @@ class Subscription(Generic[T]):
         wait_s = 0.0  # Older leaders report a missing queue only at the end of a long poll.
         try:
             while True:
-                await self._wait_for_credit()
-                stream = None if self._carried else await self._queue.client.nodes.stream()
+                if wait_s or not self._stays:
+                    await self._wait_for_credit()
+                stream = None if self._carried else await self._queue.client.nodes.stream(is_urgent=self._is_hurried)
                 if stream is not None:
                     await self._follow(stream)
                     await self._poll(0)  # This finds a working node, or raises the stream's error with its remedy.
                 if stream is None or stream.is_open:  # An open stream has refused the subscription for now.
-                    await self._poll(wait_s)
+                    await self._poll(min(wait_s, HURRIED_S) if self._is_hurried else wait_s)
                 wait_s = WAIT_S
         except Exception as error:
             self._reset()
@@ -98,6 +129,10 @@ class Subscription(Generic[T]):
         except BaseException:
             self._reset()
             raise
+
+    @property
+    def _is_hurried(self) -> bool:
+        return time.monotonic() < self._hurry_until_s
 
     def _reset(self) -> None:
         self._task, self.credit = None, 0
@@ -108,11 +143,15 @@ class Subscription(Generic[T]):
                 acked.set_result(None)
 
     async def _wait_for_credit(self) -> None:
+        """Wait until there is a reason to poll or to subscribe."""
         self._is_between_polls = True
+        timeout_s = (HURRIED_S if self._is_hurried else UNHURRIED_S) if self._stays else None
         try:
-            while not self.credit and self._carried is None:
-                self._has_credit.clear()
-                await self._has_credit.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    while not self.credit and self._carried is None:
+                        self._has_credit.clear()
+                        await self._has_credit.wait()
         finally:
             self._is_between_polls = False
             self._queue.ack_carriers.pop(self, None)
@@ -131,12 +170,20 @@ class Subscription(Generic[T]):
                 errors.append(error)
                 ended.set()
 
+        def on_accepted() -> None:
+            if self._stays:  # While any node lacks the feature, the cluster's level is too low to end leases.
+                self._accepted = None if "return_after_ms" in stream.missing_features else pushing
+                self._is_absent, self._hurry_until_s = False, -math.inf
+                self._on_presence(True)
+
         async def unsubscribe() -> None:
-            await stream.unsubscribe(number)
+            if not await stream.unsubscribe(number) and self._accepted is pushing and self._task is not None:
+                self._on_presence(False)
             await self._queue.release(late)
 
+        params = self._params | {"credit": self.credit}
         try:
-            number = stream.subscribe(self._queue.name, self._params | {"credit": self.credit}, on_messages, ended)
+            number = stream.subscribe(self._queue.name, params, on_messages, ended, on_accepted)
         except ENCODING_ERRORS as error:
             raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
         pushing = self._pushing = stream, number
@@ -144,6 +191,9 @@ class Subscription(Generic[T]):
             await ended.wait()
         finally:
             self._pushing = None
+            if self._accepted is pushing:
+                self._is_absent = True
+                self._hurry_until_s = time.monotonic() + 2 * self._params["return_after_ms"] / 1000
             self._queue.client.run_cleanup(unsubscribe())
         if errors:
             raise errors[0]
@@ -151,7 +201,7 @@ class Subscription(Generic[T]):
     async def _poll(self, wait_s: float) -> None:
         if not self.credit and self._carried is None:
             return
-        params = self._params | {"max": min(max(self.credit, 1), RECEIPTS_MAX), "wait_ms": milliseconds(wait_s)}
+        params = self._poll_params(self.credit, wait_s)
         if self._carried is None:
             response = await self._queue._receive(params)
         else:
@@ -175,8 +225,18 @@ class Subscription(Generic[T]):
                 acked.set_result(Response({"results": response.document["ack_results"]}, response.is_repeat))
         self._add(response.document["messages"], is_repeat=response.is_repeat)
 
+    def _poll_params(self, count: int, wait_s: float) -> dict[str, Any]:
+        params = {name: value for name, value in self._params.items() if name not in STREAM_FIELDS}
+        if self._is_absent:
+            params["consumer"] += ABSENT_SUFFIX
+        params |= {"max": min(max(count, 1), RECEIPTS_MAX), "wait_ms": milliseconds(wait_s)}
+        return params | {"bytes_max": POLL_BYTES_MAX} if count > 1 else params
+
+    def _wrap(self, items: list[dict[str, Any]], *, is_repeat: bool) -> list[AsyncMessage[T]]:
+        lease_ms = self._params["lease_ms"]
+        return [AsyncMessage(self._queue, item, lease_ms, is_repeat=is_repeat) for item in items]
+
     def _add(self, items: list[dict[str, Any]], *, is_repeat: bool) -> None:
         if items:
             self.credit = max(0, self.credit - len(items))
-            lease_ms = self._params["lease_ms"]
-            self._deliver([AsyncMessage(self._queue, item, lease_ms, is_repeat=is_repeat) for item in items])
+            self._deliver(self._wrap(items, is_repeat=is_repeat))

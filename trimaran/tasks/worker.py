@@ -58,7 +58,7 @@ class Worker(Aliased):
         concurrency: The maximum number of tasks that run at the same time.
         queues: The queues to consume. Defaults to all queues of the application and its tasks.
         grace: How long running tasks may take to finish after `stop`.
-        lease: How soon other workers get this worker's tasks if it dies.
+        lease: How soon other workers get this worker's tasks if it hangs or its machine is lost.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Worker(Aliased):
         lease: Duration = LEASE_S,
     ) -> None:
         self.app, self.concurrency, self._grace_s = app, concurrency, milliseconds(grace) / 1000
-        self._lease = lease
+        self._lease, self._name = lease, ""
         self._busy = self._started = 0
         self._tasks_max = math.inf
         self._finished_s: deque[float] = deque()
@@ -117,7 +117,8 @@ class Worker(Aliased):
         """
         self._loop = asyncio.get_running_loop()
         async with self.app.create_client() as client:
-            self._prefetcher = Prefetcher(self._on_fetched, self._lease)
+            can_stop = self._runner.cancellable.__contains__
+            self._prefetcher = Prefetcher(self._on_fetched, self._lease, name=self._name, can_stop=can_stop)
             startup, stop = asyncio.create_task(self._start(client)), asyncio.create_task(self._stop.wait())
             try:
                 await asyncio.wait({startup, stop}, return_when=asyncio.FIRST_COMPLETED)

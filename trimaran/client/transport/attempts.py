@@ -32,7 +32,7 @@ class Request(msgspec.Struct):
     data: bytes | None
     headers: dict[str, str]
     timeout_s: float
-    """How long to wait for one node's response."""
+    """How long one node may take to respond, or to take or send the next piece of a large body."""
 
 
 class RetryableError(Exception):

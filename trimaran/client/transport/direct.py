@@ -17,6 +17,7 @@ from trimaran.client.background import LOOP
 from trimaran.client.nodes import Nodes
 from trimaran.client.threads import is_gevent_active, native_lock, thread_id
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, Request, RetryableError, describe, interpret
+from trimaran.client.transport.progress import PIECE_BYTES, limit_unsent
 
 IDLE_S = 15.0
 """An idle connection is replaced after this time, because a firewall may have dropped it silently."""
@@ -76,14 +77,15 @@ class DirectConnection:
         head = f"{request.method} {self._prefix}{request.path} HTTP/1.1\r\n{self._headers}{headers}"
         is_reusable = False
         try:
-            deadline_s = time.monotonic() + request.timeout_s
             connection.settimeout(request.timeout_s)
             try:
-                connection.sendall(f"{head}Content-Length: {len(data)}\r\n\r\n".encode() + data)
+                whole = memoryview(f"{head}Content-Length: {len(data)}\r\n\r\n".encode() + data)
+                for start in range(0, len(whole), PIECE_BYTES):  # The timeout applies to each call.
+                    connection.sendall(whole[start : start + PIECE_BYTES])
                 is_sent = True
             except (ConnectionError, ssl.SSLEOFError):  # A node rejects an oversized request before it has read it.
                 is_sent = False
-            status, fields, body = _read_response(connection, deadline_s)
+            status, fields, body = _read_response(connection)
             is_reusable = is_sent and fields.get("connection", "").lower() != "close"
         except (OSError, EOFError) as error:
             raise RetryableError(describe(error), is_unknown=True) from error
@@ -113,6 +115,7 @@ class DirectConnection:
         try:
             connection = socket.create_connection((host, parts.port or (443 if is_tls else 80)), CONNECT_TIMEOUT_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            limit_unsent(connection)
             if is_tls:
                 connection = self._nodes.tls_context().wrap_socket(connection, server_hostname=host)
         except (OSError, UnicodeError) as error:
@@ -137,13 +140,13 @@ def _owner() -> int | None:
     return thread_id() if is_gevent_active() else None
 
 
-def _read_response(connection: socket.socket, deadline_s: float) -> tuple[int, dict[str, str], bytes]:
+def _read_response(connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
     """Return a response's status, its headers with lower-case names, and its body."""
     data = connection.recv(65536)
     while (end := data.find(b"\r\n\r\n")) < 0:
         if len(data) > HEAD_BYTES_MAX or not b"HTTP/1.1 ".startswith(data[:9]):
             raise _UnsupportedResponseError
-        data += _read_more(connection, deadline_s)
+        data += _read_more(connection)
     first, *lines = data[:end].decode("latin-1").split("\r\n")
     fields = {name.lower(): value.strip() for name, _, value in [line.partition(":") for line in lines]}
     status, length = first[9:12], fields.get("content-length", "")
@@ -152,12 +155,11 @@ def _read_response(connection: socket.socket, deadline_s: float) -> tuple[int, d
         raise _UnsupportedResponseError
     body = data[end + 4 :]
     while len(body) < int(length):
-        body += _read_more(connection, deadline_s)
+        body += _read_more(connection)
     return int(status), fields, body[: int(length)]
 
 
-def _read_more(connection: socket.socket, deadline_s: float) -> bytes:
-    connection.settimeout(max(0.001, deadline_s - time.monotonic()))
+def _read_more(connection: socket.socket) -> bytes:
     if data := connection.recv(65536):
         return data
     raise EOFError

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 import msgspec
@@ -25,12 +25,20 @@ HEARTBEAT_S = 20.0
 IDLE_S = 60.0
 """A stream without subscriptions is closed after this time, or up to twice as long, without a request."""
 CLOSE_TIMEOUT_S = 1.0
+FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms"})
+"""The fields of a subscription that are sent only to a node whose hello lists them."""
 _ARRAY_HEADER_BYTES = 5
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[str, int, Any]]).decode
 log = logging.getLogger("trimaran")
 
 Deliver = Callable[[list[dict[str, Any]]], None]
+
+
+class _Listener(NamedTuple):
+    deliver: Deliver
+    ended: asyncio.Event
+    on_accepted: Callable[[], None]
 
 
 class StreamBrokenError(Exception):
@@ -59,9 +67,12 @@ class Stream:
         self.node_has_streams = False
         """Whether the node is known to be of a release with streams, even if a proxy refuses them."""
         self.message_bytes_max = self._frames_max = 0
+        self.missing_features = FEATURES
+        self._heard_s = -math.inf
         self._loop, self._ids = asyncio.get_running_loop(), count(1)
         self._requests: dict[int, asyncio.Future[Any]] = {}
-        self._subscriptions: dict[int, tuple[Deliver, asyncio.Event]] = {}
+        self._timers: dict[int, asyncio.TimerHandle] = {}
+        self._subscriptions: dict[int, _Listener] = {}
         self._frames: list[bytes] = []
         self._credits: list[bytes] = []
         """Credit frames, which are written after the others, so that a delivery sees the effect of the acks."""
@@ -71,39 +82,56 @@ class Stream:
         self.task.add_done_callback(lambda _: self._end())  # It may be cancelled before it starts.
 
     async def request(self, kind: str, *arguments: Any, timeout_s: float = RESPONSE_TIMEOUT_S) -> Any:
-        """Send a frame and return its response. Raises `APIError`, `RetryableError` and `StreamBrokenError`."""
+        """Send a frame and return its response. Raises `APIError`, `RetryableError` and `StreamBrokenError`.
+
+        The timeout restarts whenever the node sends something, because the response may be behind deliveries.
+        """
         if self._has_ended:
             raise StreamBrokenError
         number, self._is_used = next(self._ids), True
         self._write(self._frames, (kind, number, *arguments))
         response = self._requests[number] = self._loop.create_future()
-        timer = self._loop.call_later(timeout_s, self._time_out, response)
+        self._timers[number] = self._loop.call_later(timeout_s, self._time_out, number, timeout_s)
         try:
             return await response
         finally:
-            timer.cancel()
+            self._timers.pop(number).cancel()
             del self._requests[number], response  # An exception would otherwise be in a cycle with its future.
             self._close_if_finished()
 
-    def subscribe(self, queue: str, params: dict[str, Any], deliver: Deliver, ended: asyncio.Event) -> int:
+    def subscribe(
+        self,
+        queue: str,
+        params: dict[str, Any],
+        deliver: Deliver,
+        ended: asyncio.Event,
+        on_accepted: Callable[[], None] = lambda: None,
+    ) -> int:
         """Start a subscription and return its id. `ended` is set when it fails. Always call `unsubscribe` later."""
         number = next(self._ids)
-        self._write(self._frames, ("subscribe", number, queue, params))
-        self._subscriptions[number] = deliver, ended
+        known = {name: value for name, value in params.items() if name not in self.missing_features}
+        self._write(self._frames, ("subscribe", number, queue, known))
+        self._subscriptions[number] = _Listener(deliver, ended, on_accepted)
         return number
 
     def add_credit(self, subscription: int, change: int) -> None:
         """Change the number of messages that the node may still deliver."""
         self._write(self._credits, ("credit", 0, subscription, change))
 
-    async def unsubscribe(self, subscription: int) -> None:
-        """End a subscription. Messages that are already on their way are delivered before this returns."""
+    async def unsubscribe(self, subscription: int) -> bool:
+        """End a subscription. Messages that are already on their way are delivered before this returns.
+
+        Returns False if the stream has ended first.
+        """
         try:
-            with suppress(StreamBrokenError, RetryableError, APIError):
+            with suppress(RetryableError, APIError):
                 await self.request("unsubscribe", subscription)
+        except StreamBrokenError:
+            return False
         finally:
             del self._subscriptions[subscription]
             self._close_if_finished()
+        return True
 
     def retire(self, reopen_after_s: float = 0.0) -> None:
         """Stop using the stream, and close it once nothing is in flight."""
@@ -111,8 +139,8 @@ class Stream:
         if self.reopen_s == math.inf:
             self.reopen_s = self._loop.time() + reopen_after_s
         self.opening_done.set()
-        for _, ended in self._subscriptions.values():
-            ended.set()
+        for listener in self._subscriptions.values():
+            listener.ended.set()
         self._close_if_finished()
 
     def _leave_node(self) -> None:
@@ -125,8 +153,10 @@ class Stream:
         if not (self.is_open or self._requests or self._subscriptions or self._has_ended or self.task.cancelling()):
             self.task.cancel()
 
-    def _time_out(self, response: asyncio.Future[Any]) -> None:
-        if not response.done():
+    def _time_out(self, number: int, timeout_s: float) -> None:
+        if (left_s := self._heard_s + timeout_s - self._loop.time()) > 0:
+            self._timers[number] = self._loop.call_later(left_s, self._time_out, number, timeout_s)
+        elif not (response := self._requests[number]).done():
             response.set_exception(RetryableError("timed out", is_unknown=True))
             self._leave_node()
 
@@ -151,6 +181,7 @@ class Stream:
                 await self._read_hello(socket)
             helpers = [asyncio.create_task(self._send_frames(socket)), asyncio.create_task(self._retire_when_idle())]
             while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
+                self._heard_s = self._loop.time()
                 self._handle(_decode(message.data))
             log.debug("the stream to %s ended with code %s", self.url, socket.close_code)
             self._leave_node()
@@ -191,7 +222,8 @@ class Stream:
             raise _RefusedError("the subprotocol was not accepted")
         message = await socket.receive()
         match _decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else None:
-            case [("hello", _, {"authenticated": True, "limits": limits}), *frames]:
+            case [("hello", _, {"authenticated": True, "limits": limits} as hello), *frames]:
+                self.missing_features = FEATURES.difference(hello.get("features", ()))
                 self.message_bytes_max = limits["message_bytes_max"] - _ARRAY_HEADER_BYTES
                 self._frames_max = limits["frames_max"]
                 self.is_open = self.has_opened = self.node_has_streams = True
@@ -214,9 +246,11 @@ class Stream:
                     response.set_exception(failure(payload["status"], payload, after_ms and after_ms / 1000))
             elif (subscription := self._subscriptions.get(number)) is not None:
                 if kind == "messages":
-                    subscription[0](payload["messages"])
+                    subscription.deliver(payload["messages"])
+                elif kind == "ok":
+                    subscription.on_accepted()
                 elif kind in ("error", "unsubscribed"):
-                    subscription[1].set()
+                    subscription.ended.set()
                     if payload["status"] == 503:
                         self._leave_node()
             elif kind == "draining":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import re
 from collections.abc import Callable
@@ -65,8 +66,10 @@ class Streams:
         self._has_requested = True
         return None
 
-    async def for_subscription(self, url: str) -> Stream | None:
+    async def for_subscription(self, url: str, *, is_urgent: bool = False) -> Stream | None:
         """Return an open stream to `url`, or None. It waits for the opening, unless the previous one failed."""
+        if is_urgent and (latest := self._latest.get(url)) is not None and latest.reopen_s < math.inf:
+            latest.reopen_s = -math.inf
         stream, self._has_requested = self._stream(url), True
         if url not in self._failed:
             await stream.opening_done.wait()

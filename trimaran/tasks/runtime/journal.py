@@ -11,6 +11,7 @@ from multiprocessing.sharedctypes import RawArray
 from typing import Any, NamedTuple
 
 from trimaran.client.messages import AsyncMessage
+from trimaran.client.workers import new_worker_name
 
 FREE, HELD, RUNNING = range(3)
 """The states of a row. A held message has not started, or has finished and its ack is in flight."""
@@ -43,6 +44,8 @@ class Journal:
     """The shared table. It can be passed to a process when that is started."""
 
     def __init__(self, concurrency: int) -> None:
+        self.consumer = new_worker_name()
+        """The name under which the messages are leased. A process that replaces a crashed one continues to use it."""
         self._array: Any = RawArray("B", _ROW.size * (2 * concurrency + SPARE_ROWS))
 
     @property

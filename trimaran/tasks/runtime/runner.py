@@ -30,6 +30,8 @@ class LocalRunner:
         self._app, self._pid = app, os.getpid()
         self.threads = Threads()
         self.is_interrupting = False
+        self.cancellable: set[AsyncMessage[str] | None] = set()
+        """The messages whose tasks are running as coroutines in this process."""
 
     async def execute(
         self, message: AsyncMessage[str], error: Exception | None = None, elapsed_s: float = 0.0
@@ -52,12 +54,15 @@ class LocalRunner:
 
     async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
         """See `Runner.run_async`."""
+        self.cancellable.add(call.message)
         try:
             result = await (coroutine if call.task.timeout_s is None else self.limit(call, coroutine))
         except BaseException as error:
             if os.getpid() != self._pid:
                 _exit_forked_child(error)
             raise
+        finally:
+            self.cancellable.discard(call.message)
         if os.getpid() != self._pid:
             _exit_forked_child(None)
         return result

@@ -2,7 +2,8 @@
 
 When a worker process dies, its prefetched messages are released without counting an attempt. The tasks that were
 running stay in its journal, with their leases extended, and the next process runs each of them in a task process. So
-only the culprit fails.
+only the culprit fails. Meanwhile the supervisor's own subscriptions, which have no credit, keep the cluster from
+passing those messages on. They end if the whole worker dies.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from trimaran.client.base_client import RELEASE_TIMEOUT_S
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import TrimaranError
 from trimaran.client.leases import RECEIPTS_MAX
+from trimaran.client.subscription import Subscription
+from trimaran.client.workers import return_after_s, worker_params
 from trimaran.tasks.runtime import monitoring, reload, worker_process
 from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal
 from trimaran.tasks.runtime.options import WorkerOptions
@@ -35,7 +38,7 @@ RESTART_DELAY_S = 1.0
 BLOCKED_LEASES_MAX = 2
 """A process that is blocked for this many leases is killed, unless it can hold no other job.
 
-Nodes keep pushing messages to its free slots. Those never reach the journal, so each loses an attempt per lease.
+Nodes may push messages to its free slots. Those never reach the journal, so each loses an attempt.
 """
 BLOCKED_S_MIN = 5.0
 """A process is not killed for being blocked before this time, however short the lease is."""
@@ -71,6 +74,8 @@ class Supervisor:
         self._processes: set[_Process] = set()
         self._slots: set[asyncio.Task[None]] = set()
         self._missing_slots = count
+        self._grace_s = return_after_s()
+        self._presence: dict[Journal, list[Subscription[str]]] = {}
         self._extensions: set[asyncio.Task[None]] = set()
         self._turn: Any = RawValue("d")
         self._client: AsyncClient | None = None
@@ -138,14 +143,31 @@ class Supervisor:
             self._processes.remove(process)
             is_temporary = process.is_leaving
             if is_temporary and not journal.entries():
-                return
+                break
             if not process.is_ready:
+                if not journal.entries():  # A worker that cannot start must not stay the active consumer of a queue.
+                    await self._stay_present(journal, [])
                 waits = [asyncio.create_task(event.wait()) for event in (self._stopping, source_changed)]
                 timeout_s = None if self._options.reload else RESTART_DELAY_S
                 await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                 for wait in waits:
                     wait.cancel()
         await self._release(journal, journal.entries())
+        await self._stay_present(journal, [])
+
+    async def _stay_present(self, journal: Journal, queues: list[str]) -> None:
+        """Subscribe to exactly these queues under the name of a journal's processes."""
+        previous = self._presence.pop(journal, [])
+        if self._client is not None and self._grace_s is not None and queues:
+            params = worker_params(journal.consumer, self._options.lease_s, self._grace_s)
+            self._presence[journal] = [
+                Subscription(self._client.queue(name, str), params, self._client.start_release, lambda error: None)
+                for name in queues
+            ]
+            for subscription in self._presence[journal]:
+                subscription.start()
+        for subscription in previous:
+            await subscription.stop()
 
     async def _follow(self, process: _Process) -> int:
         """Handle a process's events, and return its exit code."""
@@ -162,8 +184,10 @@ class Supervisor:
                         previous, self._client = self._client, AsyncClient(**connection)
                         if previous is not None:
                             await previous.close()
-                case ("ready",):
+                case ("ready", queues):
                     process.is_ready = self._has_been_ready = True
+                    if self._options.reload or process.journal not in self._presence:  # A reload replaces the client.
+                        await self._stay_present(process.journal, queues)
                 case ("retiring", reason):
                     self._replace(process, reason)
                 case ("failed", is_usage_error, text):

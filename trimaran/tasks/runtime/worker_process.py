@@ -3,7 +3,7 @@
 It sends these events to the supervisor:
 
 - `("loaded", connection)` when it has imported the application, with the arguments for a client.
-- `("ready",)` when it starts to fetch.
+- `("ready", queues)` when it starts to fetch.
 - `("heartbeat", running, stats)` several times a second.
 - `("retiring", reason)` when it takes no more tasks and should be replaced.
 - `("failed", is_usage_error, text)` if it cannot work at all.
@@ -125,7 +125,7 @@ class SupervisedWorker(Worker):
             app, concurrency=options.concurrency, queues=options.queues, grace=options.grace_s, lease=options.lease_s
         )
         self._options, self._parent, self._turn, self._is_temporary = options, parent, turn, is_temporary
-        self._inherited, self._journal = journal, JournalWriter(journal)
+        self._inherited, self._journal, self._name = journal, JournalWriter(journal), journal.consumer
         self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
         self._task_processes = TaskProcesses(options, self._journal)
         self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
@@ -167,7 +167,7 @@ class SupervisedWorker(Worker):
     async def _start_fetching(self, client: AsyncClient) -> None:
         client.leases.is_shared = True
         await asyncio.gather(*(self._adopt(client, entry) for entry in self._inherited.entries()))
-        self._parent.send("ready")
+        self._parent.send("ready", list(self._queues))
         if self._is_temporary:
             self._stop.set()
         else:

@@ -1,0 +1,199 @@
+"""Every consumer that Trimaran ships, behind one interface. Each handles numbers from the queue `QUEUE`.
+
+`Consumer.run` is a context in which `handle(number)` is called, on `concurrency` threads if the consumer has several.
+An exception fails the attempt. `Consumer.body` returns the message that stands for a number.
+"""
+
+import asyncio
+import json
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import NamedTuple
+
+import dramatiq
+import kombu
+from taskiq import SimpleRetryMiddleware, TaskiqMessage
+from taskiq.api import run_receiver_task
+
+import trimaran.dramatiq
+import trimaran.kombu
+import trimaran.taskiq
+from trimaran import AsyncClient, Client
+from trimaran.tasks import App
+from trimaran.tasks.worker import Worker
+
+QUEUE = "work"
+JOIN_S = 60
+
+
+class Consumer(NamedTuple):
+    run: Callable
+    body: Callable[[int], str] = str
+    keeps_fifo: bool = True
+
+
+@contextmanager
+def in_thread(work, stop):
+    thread = threading.Thread(target=work, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop()
+        thread.join(JOIN_S)
+        assert not thread.is_alive()
+
+
+@contextmanager
+def on_own_loop(work):
+    """Run a coroutine on a new thread, and cancel it at the end."""
+    loop = asyncio.new_event_loop()
+    task = loop.create_task(work)
+
+    def run():
+        with suppress(asyncio.CancelledError):
+            loop.run_until_complete(task)
+        loop.run_until_complete(loop.shutdown_asyncgens())
+
+    with in_thread(run, lambda: loop.call_soon_threadsafe(task.cancel)):
+        yield
+    loop.close()
+
+
+@contextmanager
+def blocking_client(url, handle, concurrency, *, prefetch, stream):
+    client, is_stopped, has_ended = Client(url, stream=stream), threading.Event(), threading.Event()
+
+    def work():
+        with client:
+            for message in client.queue(QUEUE, str).receive(prefetch=prefetch, consumer=f"client-{id(client)}"):
+                with message:
+                    if message.body != "stop":
+                        handle(int(message.body))
+                if is_stopped.is_set():
+                    break
+        has_ended.set()
+
+    def stop():
+        """Wake the loop with messages. Another consumer may take some of them."""
+        is_stopped.set()
+        with Client(url) as other:
+            queue = other.queue(QUEUE, str).create(single_active=False, paused=False, rate=None)
+            for _ in range(10 * JOIN_S):
+                queue.send("stop", group="stop")
+                if has_ended.wait(0.1):
+                    return
+
+    with in_thread(work, stop):
+        yield
+
+
+def async_client(url, handle, concurrency, *, prefetch, stream):
+    async def work():
+        async with AsyncClient(url, stream=stream) as client:
+            async for message in client.queue(QUEUE, str).receive(prefetch=prefetch, consumer=f"client-{id(client)}"):
+                async with message:
+                    await asyncio.to_thread(handle, int(message.body))
+
+    return on_own_loop(work())
+
+
+def task_worker(url, handle, concurrency):
+    app = App(url, queue=QUEUE)
+
+    @app.task(name="job")
+    def job(number: int) -> None:
+        handle(number)
+
+    return on_own_loop(Worker(app, concurrency=concurrency).run())
+
+
+@contextmanager
+def kombu_consumer(url, handle, concurrency):
+    """Ack after the work, as Celery does with `task_acks_late`."""
+    is_stopped = threading.Event()
+
+    def process(number, message):
+        try:
+            handle(number)
+        except ConnectionError:
+            message.requeue()
+        else:
+            message.ack()
+
+    def work():
+        with kombu.Connection(url.replace("http", "trimaran")) as connection, ThreadPoolExecutor(concurrency) as pool:
+            callbacks, queues = [partial(pool.submit, process)], [kombu.Queue(QUEUE)]
+            with kombu.Consumer(connection, queues, callbacks=callbacks, prefetch_count=4 * concurrency):
+                while not is_stopped.is_set():
+                    with suppress(TimeoutError):
+                        connection.drain_events(timeout=0.02)
+
+    with in_thread(work, is_stopped.set):
+        yield
+
+
+def kombu_body(number):
+    properties = {"delivery_info": {}, "delivery_tag": ""}
+    envelope = {"content-type": "application/json", "content-encoding": "utf-8", "headers": {}}
+    return json.dumps(envelope | {"body": str(number), "properties": properties})
+
+
+@contextmanager
+def dramatiq_worker(url, handle, concurrency):
+    broker = trimaran.dramatiq.TrimaranBroker(url, middleware=[dramatiq.middleware.Retries(min_backoff=1)])
+    dramatiq.actor(lambda number: handle(number), actor_name="job", queue_name=QUEUE, broker=broker)
+    worker = dramatiq.Worker(broker, worker_threads=concurrency, worker_timeout=20)
+    worker.start()
+    try:
+        yield
+    finally:
+        worker.stop()
+        broker.close()
+
+
+def dramatiq_body(number):
+    return dramatiq.Message(QUEUE, "job", (number,), {}, {}, message_timestamp=number).encode().decode()
+
+
+def taskiq_worker(url, handle, concurrency):
+    async def work():
+        broker = trimaran.taskiq.TrimaranBroker(url, queue=QUEUE).with_middlewares(SimpleRetryMiddleware())
+
+        @broker.task(task_name="job")
+        async def job(number: int) -> None:
+            await asyncio.to_thread(handle, number)
+
+        await broker.startup()
+        try:
+            await run_receiver_task(broker, max_async_tasks=concurrency)
+        finally:
+            await broker.shutdown()
+
+    return on_own_loop(work())
+
+
+def taskiq_body(number):
+    labels = {"retry_on_error": "true"}
+    return TaskiqMessage(
+        task_id=str(number), task_name="job", labels=labels, args=[number], kwargs={}
+    ).model_dump_json()
+
+
+CONSUMERS = {
+    **{
+        f"{run.__name__} prefetch {prefetch} {'stream' if stream else 'http'}": Consumer(
+            partial(run, prefetch=prefetch, stream=stream)
+        )
+        for run in (blocking_client, async_client)
+        for prefetch in (1, 5)
+        for stream in (True, False)
+    },
+    "task worker": Consumer(task_worker, lambda number: json.dumps({"task": "job", "arguments": {"number": number}})),
+    "kombu": Consumer(kombu_consumer, kombu_body),
+    "dramatiq": Consumer(dramatiq_worker, dramatiq_body, keeps_fifo=False),
+    "taskiq": Consumer(taskiq_worker, taskiq_body, keeps_fifo=False),
+}

@@ -1,0 +1,178 @@
+"""A worker whose connection breaks keeps its jobs if it reconnects in time, and stops them before others get them."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from aiohttp import web
+
+from tests.client.proxies import Link, without_stream
+from tests.stream.peer import streams_of, until
+from trimaran import AsyncClient
+from trimaran.api.stream import frames
+from trimaran.client import base_queue, workers
+from trimaran.client.prefetcher import Prefetcher
+from trimaran.tasks import App
+from trimaran.tasks.worker import Worker
+
+
+class Outage(Link):
+    is_down = False
+
+    async def serve(self, reader, writer):
+        if self.is_down:
+            writer.close()
+        else:
+            await super().serve(reader, writer)
+
+
+@asynccontextmanager
+async def busy_worker(node, client):
+    """Yield a link, the worker behind it, and the events of the one job that it is running."""
+    link, events, finish = Outage(node.port), [], asyncio.Event()
+    async with await asyncio.start_server(link.serve, "127.0.0.1", 0) as server:
+        app = App(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+
+        @app.task
+        async def job() -> None:
+            events.append("started")
+            try:
+                await finish.wait()
+            except asyncio.CancelledError:
+                events.append("cancelled")
+                raise
+
+        await job.aenqueue()
+        worker = Worker(app, concurrency=1, lease=600)
+        running = asyncio.create_task(worker.run())
+        try:
+            await until(lambda: events and all(each._accepted for each in worker._prefetcher._subscriptions.values()))
+            yield link, worker, events
+        finally:
+            link.is_down = False
+            finish.set()
+            worker.stop()
+            await running
+            await app.close()
+            link.disconnect()
+
+
+async def test_worker_without_free_slots_subscribes_again_and_keeps_its_job(node, client, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
+    async with busy_worker(node, client) as (link, worker, events):
+        link.is_down = True
+        link.disconnect()
+        await until(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
+        link.is_down = False
+        await until(lambda: not worker._prefetcher._grace_timers)
+        assert ("tasks", worker._prefetcher.name) in node.client.announcer
+        assert (events, (await client.queue("tasks").info())["leased"]) == (["started"], 1)
+
+
+async def test_worker_that_cannot_reconnect_cancels_its_job_within_the_grace_period(node, client, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
+    async with busy_worker(node, client) as (link, worker, events):
+        link.is_down = True
+        link.disconnect()
+        await until(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
+        [timer] = worker._prefetcher._grace_timers.values()
+        assert timer.when() - asyncio.get_running_loop().time() < 59.8
+        timer._run()
+        await until(lambda: events == ["started", "cancelled"])
+        link.is_down = False
+        await until(lambda: len(events) == 3)
+        assert [each["attempts"] for each in await client.queue("tasks").peek()] == [1], "the stop cost no attempt"
+
+
+async def test_job_that_restarts_without_a_stream_is_not_ended_with_the_stream(node, client, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
+    async with busy_worker(node, client) as (link, worker, events):
+        streams_of(node).is_draining = True  # refuses streams, but not requests
+        link.disconnect()
+        await until(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
+        [timer] = worker._prefetcher._grace_timers.values()
+        timer._run()
+        await until(lambda: events == ["started", "cancelled", "started"])
+        assert await streams_of(node).departures._end_leases(("tasks", worker._prefetcher.name))
+        node.client.pass_time(1)
+        assert (await client.queue("tasks").info())["leased"] == 1
+
+
+@pytest.mark.parametrize("features", [frames.FEATURES, []], ids=["this release", "an older one"])
+async def test_worker_reconnects_without_the_usual_delay(node, client, monkeypatch, features):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
+    monkeypatch.setattr("trimaran.client.transport.stream.REOPEN_AFTER_FAILURE_S", 3600)
+    async with busy_worker(node, client) as (link, worker, events):
+        monkeypatch.setattr(frames, "FEATURES", features)
+        link.is_down = True
+        link.disconnect()
+        await until(lambda: worker._prefetcher._grace_timers)
+        link.is_down = False
+        await until(lambda: not worker._prefetcher._grace_timers)
+        assert events == ["started"]
+
+
+async def test_worker_notices_on_reconnecting_that_its_job_has_moved_on(node, client, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
+    async with busy_worker(node, client) as (link, worker, events):
+        link.is_down = True
+        link.disconnect()
+        await until(lambda: worker._prefetcher._grace_timers)
+        await client.queue("tasks").cancel(1)
+        link.is_down = False
+        await until(lambda: events == ["started", "cancelled"])
+
+
+async def test_worker_stays_subscribed_to_a_removed_queue_until_its_messages_are_settled(node, client):
+    queue, prefetcher = await client.queue("jobs", str).create(), Prefetcher(lambda error: None)
+    await queue.send("a")
+    await prefetcher.add_queue(queue)
+    await until(lambda: prefetcher.fetched and ("jobs", prefetcher.name) in node.client.announcer)
+    receipt, prefetcher.unsettled[receipt] = prefetcher.fetched.popitem()
+    await prefetcher.remove_queue(queue)
+    await queue.send("b")
+    assert ("jobs", prefetcher.name) in node.client.announcer
+    await prefetcher.settle(receipt, lambda message: message.ack())
+    await until(lambda: ("jobs", prefetcher.name) not in node.client.announcer)
+    await prefetcher.close()
+
+
+@pytest.mark.parametrize("has_stream", [True, False])
+async def test_worker_omits_the_fields_that_an_older_node_refuses(node, client, monkeypatch, has_stream):
+    monkeypatch.setattr(frames, "FEATURES", [])
+    await (await client.queue("jobs").create()).send("a")
+    refused = []
+    exactly = base_queue.BaseQueue._receive_exactly
+
+    async def receive_from_older_node(queue, params):
+        if unknown := params.keys() & {*base_queue.NEW_FIELDS}:
+            refused.append(unknown)
+            raise base_queue.APIError(400, {"detail": f"Object contains unknown field `{unknown.pop()}`"})
+        return await exactly(queue, params)
+
+    monkeypatch.setattr(base_queue.BaseQueue, "_receive_exactly", receive_from_older_node)
+    async with (
+        without_stream(node, lambda _: web.Response(status=404)) as (proxy, _),
+        AsyncClient(f"http://127.0.0.1:{node.port}" if has_stream else proxy) as own,
+    ):
+        prefetcher = Prefetcher(lambda error: None)
+        await prefetcher.add_queue(own.queue("jobs", str))
+        await until(lambda: prefetcher.fetched)
+        await client.queue("jobs").send("b")
+        await until(lambda: len(prefetcher.fetched) == 2)
+        subscriptions = [each for stream in streams_of(node).open for each in stream.subscriptions.values()]
+        assert (len(refused), {each.return_after_ms for each in subscriptions} <= {None}) == (1, True)
+        await prefetcher.close()
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("", 3), (" 1.5 ", 1.5), ("60", 60), ("Never", None)])
+def test_grace_period_comes_from_the_environment(monkeypatch, text, seconds):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", text)
+    assert workers.return_after_s() == seconds
+
+
+@pytest.mark.parametrize("text", ["0", "61", "3s", "nan"])
+def test_invalid_grace_period_is_refused_with_a_remedy(monkeypatch, text):
+    monkeypatch.setenv("TRIMARAN_RETURN_AFTER", text)
+    with pytest.raises(ValueError, match="from 1 to 60, or to never"):
+        workers.return_after_s()

@@ -1,0 +1,121 @@
+"""Timeouts measure progress: a transfer may take any time while data flows. The event loop's clock is stepped."""
+
+import asyncio
+import socket
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from tests.api.fake_client import Gateway
+from tests.api.validated_requests import send
+from tests.stream.peer import until
+from trimaran import AsyncClient, Unavailable
+from trimaran.client.subscription import POLL_BYTES_MAX
+
+STEP_BYTES, STEP_S = 512 * 1024, 6.0
+"""This much data takes this long. A step must exceed the buffers of both kernels, and stay well below all timeouts."""
+BODY, COUNT = "x" * 250_000, 20
+
+
+@pytest.fixture
+async def clock(monkeypatch):
+    """A list whose one item is added to the event loop's time."""
+    loop, offset_s = asyncio.get_running_loop(), [0.0]
+    real = loop.time
+    monkeypatch.setattr(loop, "time", lambda: real() + offset_s[0])
+    return offset_s
+
+
+@asynccontextmanager
+async def slow_link(node: Gateway, clock, *, stops_after=None):
+    """Yield the URL of a proxy that advances the clock as data passes. After `stops_after` bytes, only time passes."""
+    writers = []
+
+    async def pump(reader, writer):
+        passed = 0
+        with suppress(ConnectionError):
+            while data := await reader.read(16_384):
+                passed += len(data)
+                if stops_after is not None and passed > stops_after:
+                    while not writer.is_closing():
+                        clock[0] += 0.05
+                        await asyncio.sleep(0)
+                    return
+                clock[0] += STEP_S * len(data) / STEP_BYTES
+                writer.write(data)
+                await writer.drain()
+                await asyncio.sleep(0)
+        writer.close()
+
+    async def serve(reader, writer):
+        far = socket.socket()
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_768)
+        far.connect(("127.0.0.1", node.port))
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32_768)
+        responses, requests = await asyncio.open_connection(sock=far, limit=16_384)
+        writers.extend([writer, requests])
+        await asyncio.gather(pump(reader, requests), pump(responses, writer))
+
+    listener = socket.create_server(("127.0.0.1", 0))
+    for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
+        listener.setsockopt(socket.SOL_SOCKET, option, 32_768)
+    async with await asyncio.start_server(serve, sock=listener, limit=16_384):
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            for writer in writers:
+                writer.transport.abort()
+
+
+@pytest.mark.parametrize("direction", ["up", "down"])
+async def test_http_transfer_may_outlast_the_timeouts_of_client_and_node(node, client, clock, direction):
+    await client.queue("jobs").create()
+    if direction == "down":
+        await send(node, "jobs", *[BODY] * COUNT)
+    async with slow_link(node, clock) as url, AsyncClient(url, retry_timeout=0, stream=False) as slow:
+        queue = slow.queue("jobs")
+        done = await (queue.send_batch([BODY] * COUNT) if direction == "up" else queue.receive_batch(COUNT, wait=0))
+        assert (len(done), clock[0] > 50) == (COUNT, True)
+        if direction == "down":
+            await asyncio.gather(*(message.ack() for message in done))
+
+
+@pytest.mark.parametrize("direction", ["up", "down"])
+async def test_http_transfer_that_stops_times_out(node, client, clock, direction):
+    await client.queue("jobs").create()
+    await send(node, "jobs", *[BODY] * COUNT)
+    async with slow_link(node, clock, stops_after=10**6) as url, AsyncClient(url, retry_timeout=0) as slow:
+        queue = slow.queue("jobs")
+        with pytest.raises(Unavailable, match="timed out"):
+            await (queue.send_batch([BODY] * COUNT) if direction == "up" else queue.receive_batch(COUNT, wait=0))
+
+
+async def test_polling_consumer_leases_only_a_piece_at_a_time(node, client):
+    await client.queue("jobs").create()
+    await send(node, "jobs", *[BODY] * COUNT)
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", stream=False) as polling:
+        messages = polling.queue("jobs").receive(prefetch=COUNT)
+        await anext(messages)
+        assert (await client.queue("jobs").info())["leased"] == POLL_BYTES_MAX // len(BODY)
+        await messages.aclose()
+
+
+async def test_request_on_a_stream_does_not_time_out_while_deliveries_arrive(node, client, clock, monkeypatch):
+    queue = await client.queue("jobs").create()
+    stream, submit, proceed = await client.nodes.stream(), node.client.submit, asyncio.Event()
+
+    async def slow_submit(*arguments, **options):
+        await proceed.wait()
+        return await submit(*arguments, **options)
+
+    monkeypatch.setattr(node.client, "submit", slow_submit)
+    request = asyncio.create_task(stream.request("send", queue.name, {"body": "a"}))
+    await until(lambda: stream._requests)
+    [served] = node._server._streams.open
+    for _ in range(5):
+        clock[0] += STEP_S
+        heard_s = stream._heard_s
+        served.write("messages", 0, {"messages": []})
+        await until(lambda: stream._heard_s > heard_s)  # noqa: B023
+    proceed.set()
+    assert (await request)["messages"]
