@@ -1,4 +1,4 @@
-"""Count the CPU instructions per request in a gateway, and per message in the state machine.
+"""Count the CPU instructions per request in a gateway, and per message on a stream and in the state machine.
 
 python -m benchmarks.instructions
 
@@ -17,15 +17,19 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import cache
 from math import inf
+from types import SimpleNamespace
 from typing import cast
 
 import msgspec
 import uvloop
 
+from benchmarks.versus.stream import BINARY, HANDSHAKE, masked
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
+from trimaran.api.stream import streams
 from trimaran.cli.terminal.output import print_line, print_table
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
@@ -33,15 +37,16 @@ from trimaran.cluster.runtime import time_slices
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.entry import Forget, Operation, Outcome, encode_entry, encode_item
-from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings
 
 CONNECTIONS = 64
-ROUNDS = {"gateway": (5, 25), "rules": (20, 70)}
+ROUNDS = {"gateway": (5, 25), "stream": (5, 25), "rules": (20, 70)}
 """The number of rounds in the short and the long run."""
 BODY = 1024
 TOKEN, MESSAGE_ID, NOW_MS = 1 << 61, 12345, 1_700_000_000_000
@@ -55,6 +60,7 @@ REQUESTS = {
     "receive": ("receive", {"max": 1}),
     "ack": ("ack", {"receipts": [f"1{TOKEN:016x}{MESSAGE_ID:x}"]}),
 }
+CREDITS = {"credit of 1": 1, "credit of 32": 32}
 ENTRIES = {"one to an entry": (1, 1), "32 single ones to an entry": (1, 32), "batches of 256": (256, 1)}
 """The messages per operation and the operations per entry of each case."""
 
@@ -72,6 +78,31 @@ class _Cluster:
 
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         return Reply(OUTCOMES[type(operation)], self.block)
+
+
+class _BackloggedCluster(_Cluster):
+    """A fake cluster client that gives each receive as many messages as it asks for."""
+
+    announcer = None
+
+    def status(self) -> SimpleNamespace:
+        return SimpleNamespace(level=LEVEL_MAX)
+
+    def release_messages(self, receive: Receive, outcome: Received) -> None:
+        assert not outcome.deliveries
+
+    async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+        if type(operation) is GetQueue:
+            return Reply(QueueInfo(operation.queue, QueueSettings(), NOW_MS, 0, 0, 0, 0), memoryview(b""))
+        if type(operation) is Receive:
+            count = operation.messages_max
+            return Reply(Received(TOKEN, NOW_MS, [Delivery(MESSAGE_ID, count, 1, NOW_MS)]), _block(count))
+        return Reply(OUTCOMES[type(operation)], memoryview(b""))
+
+
+@cache
+def _block(count: int) -> memoryview:
+    return memoryview(encode_block([(b"x" * BODY, b"")] * count))
 
 
 class _Socket(asyncio.Transport):
@@ -96,6 +127,39 @@ class _Socket(asyncio.Transport):
 
     def pause_reading(self) -> None:
         pass
+
+
+class _StreamSocket(_Socket):
+    """A fake transport that releases a semaphore for the upgrade, and for each message that is delivered."""
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        written = bytes(data)
+        for _ in range(written.startswith(b"HTTP/1.1 101") + written.count(b"receipt")):
+            self._responded.release()
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        pass
+
+
+async def run_stream(credit: int, rounds: int) -> None:
+    """On each connection, take `credit` messages and ack them, `rounds` times."""
+    time_slices.SLICE_S = streams.CHECK_S = 10**6  # otherwise the count would depend on how fast the machine is
+    server = HttpServer(cast(ClusterClient, _BackloggedCluster()), HttpSettings())
+    await server._runner.setup()
+    accept, responded = cast(GuardedServer, server._runner.server), asyncio.Semaphore(0)
+    connections = [accept() for _ in range(CONNECTIONS // credit)]
+    receipts = {"receipts": [f"1{TOKEN:016x}{MESSAGE_ID + at:x}" for at in range(credit)]}
+    subscribe = masked(BINARY, msgspec.msgpack.encode([["subscribe", 1, "orders", {"credit": credit}]]))
+    settle = masked(BINARY, msgspec.msgpack.encode([["ack", 0, "orders", receipts], ["credit", 0, 1, credit]]))
+    for connection in connections:
+        connection.connection_made(_StreamSocket(responded))
+        connection.data_received(HANDSHAKE)
+        await responded.acquire()
+    for frames in [subscribe, *[settle] * rounds]:
+        for connection in connections:
+            connection.data_received(frames)
+        for _ in range(CONNECTIONS):
+            await responded.acquire()
 
 
 async def run_gateway(kind: str, rounds: int) -> None:
@@ -172,6 +236,7 @@ def main() -> None:
     """Count all cases and print a table, or run the single case that the arguments name."""
     runs: dict[str, Callable[[str, int], None]] = {
         "gateway": lambda name, rounds: uvloop.run(run_gateway(name, rounds)),
+        "stream": lambda name, rounds: uvloop.run(run_stream(CREDITS[name], rounds)),
         "rules": lambda name, rounds: run_state_machine(*ENTRIES[name], rounds),
     }
     if len(sys.argv) == 4:
@@ -180,6 +245,7 @@ def main() -> None:
     if shutil.which("valgrind") is None:
         raise SystemExit("valgrind is not installed. Run: apt-get install valgrind")
     rows = [("gateway", name, count("gateway", name, CONNECTIONS)) for name in REQUESTS]
+    rows += [("stream", name, count("stream", name, CONNECTIONS)) for name in CREDITS]
     rows += [("rules", name, count("rules", name, batch * singles)) for name, (batch, singles) in ENTRIES.items()]
     print_table(("component", "case", "instructions"), [(what, name, f"{found:,}") for what, name, found in rows])
 
