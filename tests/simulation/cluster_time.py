@@ -25,7 +25,9 @@ STEP_MS = 5
 RIGHT_MS = 1000
 """A wall clock with at most this error counts as right."""
 LAG_MS = 3000
-"""How far cluster time may lag true time while all wall clocks are right. Delayed timestamps cause that lag."""
+"""How far cluster time may lag true time while all wall clocks are right. Delayed timestamps cause that lag. The delay
+of the first timestamp that a restarted replica receives is allowed in addition.
+"""
 
 
 class ClusterTime:
@@ -38,6 +40,7 @@ class ClusterTime:
         """How far each machine's clock is ahead of true time."""
         self.behind_ms_max = 0
         self._were_clocks_right = True
+        self._lag_ms_max: float = LAG_MS
         self._leads: list[tuple[float, float]] = [(EPOCH_MS, 0.0)]
         """The history of the leaders' lead, as (since when, by how much) in milliseconds."""
         self._median_ms_max = self._lead_ms_max = float("-inf")
@@ -53,8 +56,12 @@ class ClusterTime:
 
     def told(self, replica: Replica, stamp_ms: int) -> None:
         """Record that a replica received a leader's timestamp, unless that is 0."""
-        if stamp_ms:
-            self._note(replica, stamp_ms - self.true_ms())
+        if not stamp_ms:
+            return
+        lead_ms = stamp_ms - self.true_ms()
+        if not replica.clock.anchored:  # it has no time to compare with, so it must adopt the delay of this timestamp
+            self._lag_ms_max = max(self._lag_ms_max, LAG_MS + self._leads[-1][1] - lead_ms)
+        self._note(replica, lead_ms)
 
     def stamped(self, replica: Replica, clock_ms: int) -> None:
         """Check a leader's `clock_ms`. It may lag true time, but must not exceed the highest possible median. A new
@@ -93,7 +100,7 @@ class ClusterTime:
         if entry[0] != ENTRY_KIND or not self._were_clocks_right:
             return
         behind_ms = self.true_ms() - ENTRY_HEADER.unpack_from(entry)[1]
-        for item in decode_entry(entry)[1] if behind_ms > LAG_MS else ():
+        for item in decode_entry(entry)[1] if behind_ms > self._lag_ms_max else ():
             if isinstance(getattr(item.operation, "operation", item.operation), Send | Receive | Extend | Nack):
                 self._violate("nothing ends early", f"{item.operation} is stamped {behind_ms:.0f} ms in the past")
 
