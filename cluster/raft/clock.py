@@ -61,7 +61,9 @@ STARTUP_S = 3600.0
 BRAKE = 0.5
 """Fraction by which cluster time slows down while it is far ahead of the median."""
 LATE_MS = 10_000
-"""Upper bound on a timestamp's time in transit. Silent connections are closed sooner than this."""
+"""Upper bound on a timestamp's time in transit, unless the receiver is paused. Silent connections close sooner."""
+JITTER_MS = 1000
+"""Usual upper bound on the difference between the times in transit of two consecutive timestamps."""
 
 FOLLOWER_SLEW = 0.02
 """Rate, in seconds per second, at which a follower's clock falls back towards earlier timestamps. It exceeds `SLEW`, so
@@ -105,6 +107,8 @@ class ClusterClock:
         self._base_s = self._steered_s = monotonic()
         self._resumed_s = -inf
         """When this replica took cluster time from the wall clocks."""
+        self._last_stamp_ms = 0.0
+        """The leader's time at `_steered_s`, when this replica last received a timestamp or was the leader."""
         self._offsets_ms: dict[str, float] = {}
         self._own_offset_ms: float | None = None
         self._was_set = False
@@ -138,22 +142,30 @@ class ClusterClock:
             return
         now_s, own_ms = self._monotonic(), 0.0
         if self.anchored:
-            # A follower this far ahead means that the leader is running at half speed: pause until it catches up.
-            pace = 1.0 if self._exact_ms() - stamp_ms > LATE_MS else FOLLOWER_SLEW
-            own_ms = self._exact_ms() - (now_s - self._base_s) * 1000 * pace
+            passed_ms = (now_s - self._steered_s) * 1000
+            pace = 1.0 if self._is_leader_braking(stamp_ms, passed_ms) else FOLLOWER_SLEW  # 1.0 stands still
+            own_ms = self._exact_ms() - passed_ms * pace
         self._base_ms, self._base_s = max(float(stamp_ms), own_ms), now_s
         self._far_since, self.mismatch, self.is_compared = (inf, 0.0), None, False
         self._offsets_ms.clear()
         # The leader did the slewing until now, so a follower that becomes leader has none to make up.
-        self._steered_s = now_s
+        self._steered_s, self._last_stamp_ms = now_s, stamp_ms
         self.anchored = True
+
+    def _is_leader_braking(self, stamp_ms: int, passed_ms: float) -> bool:
+        """Return whether a timestamp is far behind because cluster time runs at half speed.
+
+        If it seems to run even slower, the timestamp has waited in a socket while this process was paused.
+        """
+        is_fresh = stamp_ms - self._last_stamp_ms >= (passed_ms - JITTER_MS) * (1 - BRAKE)
+        return is_fresh and self._exact_ms() - stamp_ms > LATE_MS
 
     def catch_up(self, stamp_ms: int) -> None:
         """Advance to `stamp_ms`, which another replica has reached. Only for a leader that has issued no timestamp
         yet.
         """
         if stamp_ms > self.stamp_ms():
-            self._base_ms = float(stamp_ms)
+            self._base_ms = self._last_stamp_ms = float(stamp_ms)
             self._base_s = self._steered_s = self._monotonic()  # as in `observe`
             self.anchored = self.has_news = True
 
@@ -191,7 +203,8 @@ class ClusterClock:
             self.mismatch = self._approach(offset_ms, now_s)
         else:
             self.mismatch = self._resume(offset_ms, now_s, floor_ms, is_restored)
-        self._steered_s, self.is_compared, self.has_news = now_s, True, False
+        self._steered_s, self._last_stamp_ms = now_s, self.stamp_ms()
+        self.is_compared, self.has_news = True, False
         if self.mismatch is not None and self.is_waiting and not was_waiting:
             _log.warning(
                 "refusing sends and receives until the wall clocks are stable",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.memory_cluster import START_MS, MemoryCluster
-from trimaran.cluster.raft.clock import BRAKE, LATE_MS, LEAP_MS, SLEW, STABLE_S, STARTUP_S, ClusterClock
+from trimaran.cluster.raft.clock import BRAKE, FOLLOWER_SLEW, LATE_MS, LEAP_MS, SLEW, STABLE_S, STARTUP_S, ClusterClock
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
@@ -171,6 +171,38 @@ def test_delayed_timestamps_do_not_hold_back_follower() -> None:
     for now_s in range(1, 10):
         clock.observe(START_MS + 1000 * now_s - 3000)
     assert clock.now_ms() == pytest.approx(START_MS + 9000, abs=200)
+
+
+@pytest.mark.parametrize("was_leader", [False, True])
+@pytest.mark.parametrize("leaderless_s", [0, 5])
+@pytest.mark.parametrize("paused_s", [11, 60, 3600])
+def test_timestamps_that_waited_for_a_paused_replica_do_not_hold_it_back(
+    paused_s: int, leaderless_s: int, was_leader: bool
+) -> None:
+    """If the replica is elected next, leases would start in the past, and end early after a restart of all replicas."""
+    now_s = 0.0
+    clock = ClusterClock(lambda: now_s)
+    clock.observe(START_MS)
+    now_s = 7200.0
+    if was_leader:
+        clock.record_wall_clock("a", START_MS + 7_200_000)
+        clock.steer(1, 0)
+    else:
+        clock.observe(START_MS + 7_200_000)
+    now_s += leaderless_s + paused_s
+    for waited_ms in range(0, 500, 50):
+        clock.observe(START_MS + 7_200_000 + 1000 * leaderless_s + waited_ms)
+    behind_ms = START_MS + 1000 * now_s - clock.now_ms()
+    assert 0 <= behind_ms <= FOLLOWER_SLEW * 1000 * (leaderless_s + paused_s) + 1
+
+
+def test_follower_that_was_cut_off_returns_to_the_time_of_a_leader_at_half_speed() -> None:
+    now_s = 0.0
+    clock = ClusterClock(lambda: now_s)
+    clock.observe(START_MS)
+    now_s = 3600.0
+    clock.observe(stamp_ms := int(START_MS + HOUR_MS * (1 - BRAKE)))
+    assert clock.now_ms() == stamp_ms
 
 
 def test_follower_tracks_leader_that_slews_back() -> None:
