@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from trimaran.cluster.raft.clock import SLEW
+from trimaran.cluster.raft.clock import FAR_MS, SLEW
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND, decode_entry
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
@@ -107,6 +107,14 @@ class ClusterTime:
     def _note(self, replica: Replica, lead_ms: float) -> None:
         self._known[replica] = (self.true_ms(), lead_ms)
         self._lead_ms_max = max(self._lead_ms_max, lead_ms)
+
+    @property
+    def began_far_behind(self) -> bool:
+        """Whether a wrong wall clock has left cluster time so far behind that the leader waits before it jumps.
+
+        That is possible only in a cluster without a logged timestamp, if one of the first two clocks is slow.
+        """
+        return not self._were_clocks_right and self._leads[-1][1] < RIGHT_MS - FAR_MS
 
     def leapt_s(self, since_s: float) -> float:
         """Return how much cluster time has gained on true time since the given time."""

@@ -21,6 +21,7 @@ from tests.simulation.machines import BrokenError, ClusterError, World
 from tests.simulation.oracle import Oracle, Violation, check_shape
 from tests.simulation.plan import Plan
 from trimaran.cluster.leader import scheduled_work
+from trimaran.cluster.raft import clock
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.queues import PutQueue
@@ -95,6 +96,9 @@ class Run:
         """End all faults, and check that the cluster recovers."""
         world, began_s = self.world, self.now_s
         world.heal()
+        if self.oracle.time.began_far_behind:
+            self.run_until(lambda: not self.oracle.time.began_far_behind, clock.STABLE_S + SERVES_S)
+            began_s = self.now_s
         served: dict[str, float] = {}
         selected: set[str] = set()
         for name in list(world.machines):
