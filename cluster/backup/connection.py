@@ -151,7 +151,12 @@ class BackupConnection(ShardRouter):
         ]
         sources = sorted(healthy, key=lambda name: (name == leader, node_of(name) != self._node, name))
         cause = f"shard {shard} {_NO_LEADER}" if shard else f"the cluster {_NO_LEADER}"
-        return View(links.cluster, leader, sources, outdated, cause)
+        sending = [
+            link.report.node
+            for link in members
+            if link and link.report and link.connection and link.connection.is_receiving
+        ]
+        return View(links.cluster, leader, sources, outdated, cause, sending)
 
     def _send(self, shard: int, node: str, request: bytes) -> None:
         link = self._shard_links[shard].of(node) if shard in self._shard_links else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import NamedTuple, Protocol
 
 from trimaran.cluster.network.wire import BackupRequest, BackupResponse
@@ -12,6 +13,7 @@ class View(NamedTuple):
 
     sources: the healthy replicas that can serve a backup, in order of preference, so with the leader last.
     outdated: the nodes whose release cannot serve one. cause: why there is no leader, if there is none.
+    sending: the replicas from which a frame is arriving. A connection on which it stalls is closed.
     """
 
     cluster: str
@@ -19,6 +21,7 @@ class View(NamedTuple):
     sources: list[str]
     outdated: list[str]
     cause: str = ""
+    sending: Collection[str] = ()
 
 
 class Feed(Protocol):

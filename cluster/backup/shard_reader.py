@@ -17,6 +17,7 @@ LEADER_TIMEOUT_S = 10.0
 """How long a snapshot or a cut waits for a leader."""
 
 REQUEST_TIMEOUT_S = 5.0
+"""How long a response may take to begin."""
 WAIT_S = 60.0
 """The longest single wait on the feed."""
 
@@ -97,7 +98,11 @@ class ShardReader:
             feed.send(node, BackupLogRequest(number, 0, 0, keep_after))
         else:
             feed.send(node, BackupLogRequest(number, tail.index, OBJECT_BYTES, keep_after, (tail.term, tail.at_ms)))
-        return self.await_response(BackupLogResponse, node, number, feed.monotonic() + REQUEST_TIMEOUT_S)
+        while True:
+            response = self.await_response(BackupLogResponse, node, number, feed.monotonic() + REQUEST_TIMEOUT_S)
+            view = feed.view()
+            if response is not None or node not in view.sending or node not in view.sources:
+                return response
 
     # --- holds --------------------------------------------------------------------------------------------------------
 

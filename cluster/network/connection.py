@@ -59,6 +59,11 @@ class Connection(asyncio.Protocol):
             elif self.expects not in (None, self.certified):
                 self._abort(f"its certificate was issued to {self.certified}")
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a frame has begun to arrive, and is not complete yet."""
+        return bool(self._buffer)
+
     def introduce(self, peer: Hello) -> None:
         """Record the peer's hello."""
         self.peer = peer

@@ -1,12 +1,12 @@
 """Following the log: points in time, gaps, and the limits of the log that replicas retain."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 
 import pytest
 
 from tests.backup.harness import BackedUpCluster, RestoredCluster, open_restored, restored_bodies
-from trimaran.cluster.backup import writer
+from trimaran.cluster.backup import shard_reader, writer
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, StoppedError
 from trimaran.cluster.backup.writer import Plan
 from trimaran.storage.levels import read_level
@@ -186,3 +186,18 @@ def test_log_retention_ends_on_a_replica_that_is_no_longer_the_source(three):
     assert follow(three, process)
     three.lifecycles[other].replica.backups._sender.forget("0")  # a transfer expires only after ten seconds
     assert [name for name, replica in three.replicas.items() if replica.backups.floors()] == [preferred]
+
+
+@pytest.mark.parametrize("is_arriving", [True, False])
+def test_log_request_times_out_only_if_no_response_is_arriving(single, monkeypatch, is_arriving):
+    """A response of 4 MiB takes half a minute at 1 Mbit/s."""
+    single.produce("q", 1)
+    process = single.writer(FOLLOW)
+    process.snapshot()
+    single.produce("q", 1)
+    view, receive, until_s = single.view, single.receive, single.now_s + 4 * shard_reader.REQUEST_TIMEOUT_S
+    monkeypatch.setattr(single, "view", lambda: view()._replace(sending=["a"] * is_arriving))
+    monkeypatch.setattr(single, "receive", lambda wait_s: receive(wait_s) if single.now_s > until_s else single.run(1))
+    with nullcontext() if is_arriving else pytest.raises(ClusterUnavailableError):
+        follow(single, process)
+    assert single.catalog.numbers() == ([1, 2] if is_arriving else [1])

@@ -434,3 +434,13 @@ async def test_dial_tries_the_next_address_of_a_host_name_if_one_is_silent(
             await until(lambda: "n2" in served.met)
             assert not lost
             connection.close()
+
+
+def test_connection_is_receiving_only_in_the_middle_of_a_frame() -> None:
+    connection, data = Connection(lambda *_: None, lambda _: None), bytes(frame(HELLO, b"hello"))
+    connection.connection_made(asyncio.Transport())
+    states = []
+    for piece in (data[:1], data[1:-1], data[-1:], data):
+        connection.data_received(piece)
+        states.append(connection.is_receiving)
+    assert states == [True, True, False, False]
