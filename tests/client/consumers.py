@@ -6,12 +6,18 @@ An exception fails the attempt. `Consumer.body` returns the message that stands 
 
 import asyncio
 import json
+import logging
+import os
+import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
+from socketserver import ThreadingMixIn
 from typing import NamedTuple
+from xmlrpc.server import SimpleXMLRPCServer
 
 import dramatiq
 import kombu
@@ -27,12 +33,14 @@ from trimaran.tasks.worker import Worker
 
 QUEUE = "work"
 JOIN_S = 60
+APPS = "tests.client.worker_apps"
 
 
 class Consumer(NamedTuple):
     run: Callable
     body: Callable[[int], str] = str
     keeps_fifo: bool = True
+    is_process: bool = False
 
 
 @contextmanager
@@ -136,10 +144,42 @@ def kombu_consumer(url, handle, concurrency):
         yield
 
 
-def kombu_body(number):
-    properties = {"delivery_info": {}, "delivery_tag": ""}
-    envelope = {"content-type": "application/json", "content-encoding": "utf-8", "headers": {}}
-    return json.dumps(envelope | {"body": str(number), "properties": properties})
+def kombu_body(body, **headers):
+    properties = {"delivery_info": {"exchange": "", "routing_key": QUEUE}, "delivery_tag": ""}
+    envelope = {"content-type": "application/json", "content-encoding": "utf-8", "headers": headers}
+    return json.dumps(envelope | {"body": json.dumps(body), "properties": properties})
+
+
+class HandlerServer(ThreadingMixIn, SimpleXMLRPCServer):
+    """Lets the tasks of another process call `handle`."""
+
+
+@contextmanager
+def worker_process(url, handle, concurrency, *, command):
+    """Run a worker's real command, and log its output."""
+    with HandlerServer(("127.0.0.1", 0), logRequests=False, allow_none=True) as server:
+        server.register_function(handle, "handle")
+        variables = {"TRIMARAN_URL": url, "HANDLER_URL": f"http://127.0.0.1:{server.server_address[1]}"}
+        variables["DJANGO_SETTINGS_MODULE"] = f"{APPS}.django_settings"
+        argv = [sys.executable, "-m", *command.split(), "--concurrency", str(concurrency)]
+
+        def log_output():
+            for line in process.stdout:
+                logging.getLogger("worker").warning(line.rstrip())
+
+        with (
+            in_thread(partial(server.serve_forever, 0.02), server.shutdown),
+            subprocess.Popen(
+                argv, env=os.environ | variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+            ) as process,
+            in_thread(log_output, process.terminate),
+        ):
+            yield
+
+
+def django_body(number):
+    arguments = {"path": f"{APPS}.django_jobs.job", "args": [number], "kwargs": {}}
+    return json.dumps({"task": "django", "arguments": arguments})
 
 
 @contextmanager
@@ -194,6 +234,15 @@ CONSUMERS = {
     },
     "task worker": Consumer(task_worker, lambda number: json.dumps({"task": "job", "arguments": {"number": number}})),
     "kombu": Consumer(kombu_consumer, kombu_body),
+    "celery": Consumer(
+        partial(worker_process, command=f"celery -A {APPS}.celery_app worker -Q {QUEUE} --without-mingle"),
+        lambda number: kombu_body([[number], {}, {}], task="job", id=str(number)),
+        keeps_fifo=False,
+        is_process=True,
+    ),
+    "django": Consumer(
+        partial(worker_process, command="trimaran.cli.main work trimaran.django:default"), django_body, is_process=True
+    ),
     "dramatiq": Consumer(dramatiq_worker, dramatiq_body, keeps_fifo=False),
     "taskiq": Consumer(taskiq_worker, taskiq_body, keeps_fifo=False),
 }

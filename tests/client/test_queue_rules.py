@@ -76,7 +76,12 @@ class Scene:
         wait_until(lambda: not self.queue.info()["leased"] and dispatcher.has_line(QUEUE))
 
 
-@pytest.fixture(params=CONSUMERS)
+@pytest.fixture(
+    params=[
+        pytest.param(name, marks=[pytest.mark.extended] if consumer.is_process else [])
+        for name, consumer in CONSUMERS.items()
+    ]
+)
 def scene(request):
     with InMemoryCluster() as client, ExitStack() as stack:
         yield Scene(client, CONSUMERS[request.param], stack)

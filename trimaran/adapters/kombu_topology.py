@@ -17,6 +17,7 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from trimaran.adapters.amqp_arguments import queue_settings, warn_ignored, warn_once
 from trimaran.adapters.intake import lease_of
+from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import APIError, NotFound, TrimaranError
 from trimaran.client.names import sanitize_name
@@ -202,6 +203,8 @@ class Topology(virtual.Channel):
         try:
             self._client.request("PUT", path, params)
         except APIError as rejection:
+            if (info := self._infos.get(queue)) and info["settings"]["fifo"]:  # This failure stops a Celery worker.
+                warn_celery_about_rules(info)
             if rejection.error_type != "subscription-limit" or not self._delete_stale_bindings(exchange):
                 raise
             self._client.request("PUT", path, params)
