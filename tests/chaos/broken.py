@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 import msgspec
@@ -121,6 +122,20 @@ def no_marks() -> None:
     bitmaps.marked = lambda chunk: frozenset() if any(s.attempts for s in chunk.segments) else real(chunk)
 
 
+def never_silent() -> None:
+    """Keep delivering to a node that has gone silent."""
+    from trimaran.cluster import presence
+
+    presence.SILENT_CHECKS = 10**9
+
+
+def never_unresponsive() -> None:
+    """Keep delivering to a stream that has let a lease expire in silence."""
+    from trimaran.api.stream.channel import Channel
+
+    setattr(Channel, "respond_by_s", property(lambda self: inf, lambda self, value: None))  # noqa: B010
+
+
 BROKEN: dict[str, Callable[[], None]] = {
     "no-sync": no_sync,
     "no-memory": no_memory,
@@ -131,5 +146,7 @@ BROKEN: dict[str, Callable[[], None]] = {
     "no-extension": no_extension,
     "no-fifo": no_fifo,
     "no-marks": no_marks,
+    "never-silent": never_silent,
+    "never-unresponsive": never_unresponsive,
 }
 """The bugs by name."""

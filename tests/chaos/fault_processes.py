@@ -68,6 +68,13 @@ class Pause(Kill):
                 self.fleet.nodes[name].signal(signal.SIGCONT)
 
 
+class Freeze(Pause):
+    """A pause that outlasts two leases."""
+
+    name, how = "freeze-one", "SIGSTOP to all processes of a node, SIGCONT after 9 to 14 s"
+    hold_s = (9.0, 14.0)
+
+
 class PauseLeader(Pause):
     name, how, share = "pause-leader", "SIGSTOP to the leader, SIGCONT later", "leader"
 

@@ -1,8 +1,8 @@
 """The catalogue of faults. Each is a small class: `inject` starts the fault and describes it, and `heal` removes it.
 
-Faults in different layers (nodes, network, clock) may overlap, but each layer has one at a time. A fault that destroys
-a node's data runs alone, because nothing is guaranteed when one node has lost its data and another is partitioned. A
-fault that waits for nodes to become ready also runs alone.
+Faults in different layers (nodes, network, clients, clock) may overlap, but each layer has one at a time. A fault that
+destroys a node's data runs alone, because nothing is guaranteed when one node has lost its data and another is
+partitioned. A fault that waits for nodes to become ready also runs alone.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from itertools import zip_longest
 
 from tests.chaos.fault import Fault
 from tests.chaos.fault_calls import KillAtCommit, KillAtCopy, KillAtInstall, KillCopier, SyncFails, Wipe, WriteFails
+from tests.chaos.fault_clients import SilentClients, SlowClients
 from tests.chaos.fault_clocks import ClockJump
 from tests.chaos.fault_disks import DiskFull, DiskLow, FewFlippedBits, FlippedBits, LostTail, PowerCut
 from tests.chaos.fault_members import GrowAndShrink, Replace
 from tests.chaos.fault_networks import Cut, CutAll, CutHalves, CutLeader, CutOneWay, CutRing, Loss, SlowLinks
 from tests.chaos.fault_processes import (
+    Freeze,
     Kill,
     KillAll,
     KillLeader,
@@ -30,12 +32,13 @@ from tests.chaos.fault_processes import (
 from tests.chaos.fault_releases import SwitchBySnapshot, SwitchRelease
 
 FAMILIES: dict[str, tuple[type[Fault], ...]] = {
-    "processes": (Kill, KillLeader, KillMajority, KillAll, Pause, PauseLeader, PauseMajority, RollingRestart),
+    "processes": (Kill, KillLeader, KillMajority, KillAll, Pause, PauseLeader, PauseMajority, Freeze, RollingRestart),
     "system calls": (KillAtCommit, SyncFails, WriteFails),
     "copies": (Wipe, KillAtCopy, KillAtInstall, KillCopier),
     "disks": (PowerCut, DiskLow, DiskFull),
     "damage": (FlippedBits, FewFlippedBits, LostTail),
     "networks": (Cut, CutLeader, CutHalves, CutAll, CutOneWay, CutRing, Loss, SlowLinks),
+    "clients": (SilentClients, SlowClients),
     "members": (Replace, GrowAndShrink),
     "releases": (SwitchRelease, SwitchBySnapshot),
     "clocks": (ClockJump,),

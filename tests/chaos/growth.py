@@ -27,6 +27,7 @@ from trimaran.cluster.shards.change import FENCE_S as FENCE_TIMEOUT_S
 GROWTH_FAULTS = (
     *("kill-one", "kill-leader", "kill-majority", "kill-all", "pause-one", "pause-leader", "pause-majority"),
     *("cut-one", "cut-leader", "cut-halves", "cut-all", "cut-one-way", "loss", "power-cut", "wipe", "clock-jump"),
+    *("freeze-one", "silent-clients", "slow-clients"),
 )
 """The faults that do not depend on a node having one replica, or on fixed members."""
 GROWTH_PROFILE = replace(
@@ -120,6 +121,7 @@ class GrowthRun(Run):
         await self._wait(load, STRIKE_S)
         await self._upgrade(fleet, load)
         self._report("the upgrade is finished")
+        await self.subscribers.start()
         for _ in range(ADDED_NODES):
             self._report(f"{await fleet.add_member()} was added")
         await self._await_links(fleet)

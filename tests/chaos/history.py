@@ -347,12 +347,7 @@ def _check_unseen(
     unexplained = 0
     requested_s = {body: sending.requested_s for sending in sendings for body in sending.bodies}
     unsure_s = {
-        kind: sorted(
-            each.requested_s
-            for each in receivings
-            if each.is_unsure and each.wants(kind)
-            for _ in range(each.messages_max if each.is_unused_credit else 1)
-        )
+        kind: sorted(each.requested_s for each in receivings if each.is_unsure and each.wants(kind))
         for kind in {"", *kinds.values()}
     }
     for deliveries in messages.values():

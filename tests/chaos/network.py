@@ -74,6 +74,12 @@ class Network:
         """Allow the node's Raft connections again after `detour`."""
         self._load(name, "delete table ip refused\n")
 
+    def filter_clients(self, name: str, verdict: str) -> None:
+        """Apply an nftables verdict to the packets between the clients and the node's HTTP port."""
+        incoming = _table("ip incoming", "type filter hook input priority 0", [f"tcp dport {HTTP_PORT} {verdict}"])
+        rules = [f"tcp sport {HTTP_PORT} tcp flags & rst == 0 {verdict}"]
+        self._load(name, incoming + _table("ip outgoing", "type filter hook output priority 0", rules))
+
     def _load(self, name: str, rules: str) -> None:
         run(*self.inside(name), "nft", "-f", "-", given=rules)
 

@@ -19,6 +19,7 @@ from tests.chaos.faults import FAULTS, spread
 from tests.chaos.fleet import Fleet
 from tests.chaos.history import Findings, History, check
 from tests.chaos.load import Load, LoadProfile
+from tests.chaos.subscribers import Outage, Subscribers
 from tests.processes.nodes import POLL_S
 from tests.releases.checkout import WORKING_TREE, checkout
 
@@ -133,10 +134,16 @@ class Run:
         async with self.fleet_type(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken, release) as fleet:
             load = Load(fleet, fleet.serving, self.profile, self.plan.seed)
             await load.prepare()
+            self.subscribers = Subscribers(fleet, fleet.serving)
             self.began_s = time.monotonic()
             load.start()
             try:
                 await self._inject_faults(fleet, load)
+                violations += await self.subscribers.finish(
+                    Outage(kind, each.begun_s, each.healed_s + each.recovered_s)
+                    for each in self.episodes
+                    for kind in each.kinds
+                )
                 await load.quiet()
                 await load.drain()
                 is_drained = True
@@ -185,6 +192,7 @@ class Run:
                 f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished"
             )
             switches = [name for name in left if name in SWITCHES]
+        await self.subscribers.start()  # not before the upgrade, because earlier releases waste attempts
         left = [name for name in left if name not in SWITCHES]
         await self._faults(fleet, load, left, self.plan.seconds)
         self.left_out = switches + left if self.plan.once else []

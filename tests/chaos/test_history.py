@@ -425,7 +425,7 @@ def test_unused_credit_excuses_one_overtaken_message_per_unit() -> None:
     ]
 
 
-def test_unused_credit_explains_one_unseen_delivery_per_unit() -> None:
+def test_lost_subscription_explains_one_unseen_delivery_of_a_message_whatever_its_credit() -> None:
     events = (sent("a", ids=[1]), received(given(1, "a", 30, attempt=3)))
-    assert not found(*events, unused_credit(2)).violations
-    assert found(*events, unused_credit(1)).unexplained == 1
+    assert not found(*events, unused_credit(1), unused_credit(1)).violations
+    assert found(*events, unused_credit(8)).unexplained == 1

@@ -33,6 +33,7 @@ ip netns add trial
 nft 'table bridge trial { chain rules { type filter hook forward priority 0; numgen random mod 100 < 20 drop; }; }'
 nsenter --net=/run/netns/trial \
     nft 'table ip trial { chain rules { type nat hook output priority -100; tcp dport 9 dnat to 127.0.0.1:9; }; }'
+nft 'table ip trial { chain rules { type filter hook output priority 0; limit rate over 9 bytes/second drop; }; }'
 truncate -s 16M /run/image && mkfs.ext4 -q /run/image && mount -o loop /run/image /run/disk
 """
 
