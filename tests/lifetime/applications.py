@@ -8,7 +8,7 @@ from tests.lifetime.aws import ACCOUNT, REGION, Aws, ExpiredReceipt, decode_cont
 from tests.lifetime.client import Client, encode
 from tests.lifetime.contents import KIB, TAG, Content, aws_content
 from tests.lifetime.model import Observed
-from tests.lifetime.queues import UNCONFIRMED_LEASE_S, Queue
+from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S, Queue
 from tests.lifetime.site import DAY_S
 from tests.lifetime.violation import Violation, until_none
 
@@ -118,6 +118,34 @@ class Failing(Application):
                 return len(source.model.arriving)
 
             await until_none(remaining, "the redriven messages arrive")
+
+
+class Dying(Application):
+    """Consumers that take messages for hours, and die. Their leases end at once, unless their node is lost too."""
+
+    def __init__(self, queue: Queue) -> None:
+        super().__init__(queue.client, queue.rng, queue)
+        self._abandoned: dict[int, float] = {}
+        """The earliest expiry of each lease that a dead consumer held."""
+        self.returned = 0
+
+    async def step(self) -> None:
+        (queue,) = self.queues
+        received = await queue.receive(may_subscribe=False)
+        self.returned += sum(queue.now_s() < self._abandoned.pop(each, 0.0) - HOUR_S for each in received)
+        await queue.ack(received)
+        await queue.send([{} for _ in self.batch()])
+        if self.client.site.has_newest_features:
+            await self._take_and_die(queue)
+
+    async def _take_and_die(self, queue: Queue) -> None:
+        request = {"lease_ms": UNCONFIRMED_LEASE_S * 1000, "credit": 3, "return_after_ms": 0}
+        async with self.client.subscribe_and_die(queue.name, request) as delivered:
+            for each in delivered:
+                queue.model.delivered(each, 0.0, queue.now_s())  # the stream may break at any time
+            for each in await queue.extend([each.id for each in delivered], 11 * HOUR_S):
+                message = queue.model.messages[each]
+                self._abandoned[each], message.leased_until_s = message.leased_until_s, 0.0
 
 
 class Pipeline(Application):
@@ -231,6 +259,7 @@ def all_applications(client: Client, seed: str) -> list[Application]:
         Deduplicating(client, rng("payments"), queue("payments", dedup_window_ms=2 * DAY_MS)),
         Publisher(client, rng("news"), queue("news-archive"), queue("news-feed", SQS_RETENTION_DAYS)),
         Failing(client, rng("mail"), *dead_letters),
+        Dying(queue("videos")),
         Pipeline(client, rng("events"), queue("events-raw"), queue("events-parsed")),
         SqsWorker(aws, queue("jobs", SQS_RETENTION_DAYS)),
         SqsWorker(aws, queue("steps.fifo", SQS_RETENTION_DAYS, fifo=True)),

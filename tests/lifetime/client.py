@@ -7,7 +7,8 @@ import random
 import time
 import uuid
 from collections import Counter
-from collections.abc import Container
+from collections.abc import AsyncIterator, Container
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import aiohttp
@@ -38,6 +39,15 @@ def encode(content: Content, protocol: str) -> dict[str, Any]:
 def decode(message: dict[str, Any]) -> Observed:
     body = base64.b64decode(message["body_base64"]) if "body_base64" in message else message["body"]
     return Observed(message["message_id"], Content(body, message.get("attributes", {})), message.get("receipt", ""))
+
+
+async def _await_delivery(frames: asyncio.Queue[Any]) -> None:
+    """Wait briefly for a subscription's first frame after its `ok`, and leave it in `frames`."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SUBSCRIPTION_S):
+            while (frame := await frames.get())[0] == "ok":
+                pass
+        frames.put_nowait(frame)
 
 
 class Client:
@@ -109,21 +119,31 @@ class Client:
         stream = await self._stream(random.choice(self.site.members)) if self.site.members else None
         if stream is None:
             return []
-        frames, delivered = asyncio.Queue[Any](), []
+        frames = asyncio.Queue[Any]()
         subscription = await stream.send(frames, "subscribe", queue, request)
-        try:
-            async with asyncio.timeout(SUBSCRIPTION_S):
-                while (frame := await frames.get())[0] == "ok":
-                    pass
-            frames.put_nowait(frame)
-        except TimeoutError:
-            pass
+        await _await_delivery(frames)
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 await stream.call("unsubscribe", subscription)
         except TimeoutError:
             await stream.close()
         stream.forget(subscription)
+        return self._deliveries(frames)
+
+    @asynccontextmanager
+    async def subscribe_and_die(self, queue: str, request: dict[str, Any]) -> AsyncIterator[list[Observed]]:
+        """Yield the first deliveries on a new stream, and close that without unsubscribing."""
+        streams, frames, members = Streams(), asyncio.Queue[Any](), self.site.members
+        try:
+            if members and (stream := await streams.to(self.site.http, self.site.url(random.choice(members)))):
+                await stream.send(frames, "subscribe", queue, request)
+                await _await_delivery(frames)
+            yield self._deliveries(frames)
+        finally:
+            await streams.close()
+
+    def _deliveries(self, frames: asyncio.Queue[Any]) -> list[Observed]:
+        delivered = []
         while not frames.empty():
             kind, _, payload = frames.get_nowait()
             delivered += map(decode, payload["messages"]) if kind == "messages" else []

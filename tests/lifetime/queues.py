@@ -62,6 +62,9 @@ class Queue:
         began_s, protocol, count = self.now_s(), self.protocol(), self.rng.choice((1, 10, 30, 30))
         lease_s = UNCONFIRMED_LEASE_S if protocol == "stream" and may_subscribe else HOUR_S
         request = {"lease_ms": lease_s * 1000, "consumer": "lifetime"}
+        if self.client.site.has_newest_features and self.rng.random() < 0.3:
+            request |= {"one_per_group": True} if self.model.is_fifo else {}
+            request |= {} if lease_s == UNCONFIRMED_LEASE_S else {"bytes_max": self.rng.choice((1, 100_000))}
         if lease_s == UNCONFIRMED_LEASE_S:
             delivered = await self.client.subscribe(self.name, request | {"credit": count})
         else:
@@ -96,10 +99,12 @@ class Queue:
             message.due_s, message.leased_until_s, message.receipt = began_s + delay_s, 0.0, ""
         return nacked
 
-    async def extend(self, ids: list[int], lease_s: int) -> None:
+    async def extend(self, ids: list[int], lease_s: int) -> list[int]:
         began_s = self.now_s()
-        for each in await self._settle("extend", ids, lease_ms=lease_s * 1000):
+        extended = await self._settle("extend", ids, lease_ms=lease_s * 1000)
+        for each in extended:
             self.model.messages[each].leased_until_s = began_s + lease_s
+        return extended
 
     async def cancel(self, message_id: int) -> None:
         status = await self.client.request("DELETE", f"{self.path}/messages/{message_id}", allowed=(404, 409, 410))

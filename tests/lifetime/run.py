@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from tests.chaos.run import VERDICT, print_progress
+from tests.lifetime.applications import Dying
 from tests.lifetime.checks import LogWatcher, disk_use_is_at_baseline, doctor_is_silent, replicas_agree
 from tests.lifetime.client import Client
 from tests.lifetime.procedures import PROCEDURES, Life
@@ -92,6 +93,9 @@ class Run:
             task.cancel()
         await asyncio.wait(tasks)
         verdict.counts = self._watcher.counts() | {"pruned backup points": pruned_points()}
+        if site.has_newest_features:
+            dying = [each for each in traffic.applications if isinstance(each, Dying)]
+            verdict.counts["returned leases"] = sum(each.returned for each in dying)
         if (error := ended.exception()) is not None:
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]

@@ -16,7 +16,7 @@ from tests.chaos.network import HUB, Network
 from tests.lifetime.machine import BOOT, CLOCK, Computer, Machine, prepare_sandbox
 from tests.lifetime.manual import substitute
 from tests.lifetime.violation import Violation, until_none
-from tests.releases.checkout import Checkout
+from tests.releases.checkout import WORKING_TREE, Checkout
 
 DAY_S = 86_400
 DAYS_MAX = 300
@@ -71,6 +71,10 @@ class Site:
                 self.members.remove(machine)
             self.machines.remove(machine)
             machine.destroy()
+
+    @property
+    def has_newest_features(self) -> bool:
+        return self.is_upgraded and self.release is WORKING_TREE
 
     def release_addresses(self, *machines: Machine) -> None:
         """Let new machines have the addresses of destroyed ones, which the cluster no longer lists as members."""
