@@ -5,6 +5,9 @@ for the leases under that name. The leader lists none if the consumer is subscri
 (`cluster.presence`). It therefore does not matter whether this gateway notices the end before or after the consumer
 has reconnected. The leases end as if they had expired, so each counts as an attempt.
 
+A *sweep* finds the leases by scanning those of the whole queue. Many consumers may be lost at once, so a queue has one
+sweep at a time, for all consumers whose grace period has ended by then.
+
 After `unsubscribe` the leases stay, but the consumer still stops being the active one of a single-active queue.
 
 Whenever a step fails, the leases simply run to their end.
@@ -14,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from itertools import islice
 
 from trimaran.api.stream.subscriptions import Subscription
 from trimaran.cluster.client.client import ClusterClient
@@ -29,6 +33,10 @@ TIMEOUT_MS = 2000
 GRACE_PERIODS_MAX = 5
 """The grace period starts again if the cluster was unavailable, because no consumer can subscribe then."""
 SCANS_MAX = 100
+SWEEP_CONSUMERS_MAX = 1000
+
+Results = dict[str, asyncio.Future[bool]]
+"""For each consumer's name, whether it was gone when its queue was swept."""
 
 
 class Departures:
@@ -37,6 +45,9 @@ class Departures:
     def __init__(self, client: ClusterClient, pending_max: int) -> None:
         self._client, self._pending_max = client, pending_max
         self._pending: dict[Consumer, asyncio.Task[None]] = {}
+        self._due: dict[str, Results] = {}
+        """The consumers that wait for the next sweep, by queue."""
+        self._sweepers: dict[str, asyncio.Task[None]] = {}
 
     def add(self, subscription: Subscription, *, ends_leases: bool) -> None:
         """Start or restart the grace period for a subscription that has ended, if it asked for one."""
@@ -50,8 +61,9 @@ class Departures:
 
     def close(self) -> None:
         """Abandon all grace periods, because the gateway is stopping."""
-        while self._pending:
-            self._pending.popitem()[1].cancel()
+        for task in [*self._pending.values(), *self._sweepers.values()]:
+            task.cancel()
+        self._pending, self._due, self._sweepers = {}, {}, {}
 
     async def _run(self, consumer: Consumer, grace_ms: int, *, ends_leases: bool) -> None:
         for _ in range(GRACE_PERIODS_MAX):
@@ -67,16 +79,47 @@ class Departures:
     def _leaders(self) -> list[tuple[str | None, int]]:
         return [(shard.leader, shard.term) for shard in self._client.status().shards]
 
-    async def _end_leases(self, consumer: Consumer) -> bool:
-        """End a consumer's leases, and return True, unless it is present."""
-        client, (queue, name), start = self._client, consumer, b""
+    def _end_leases(self, consumer: Consumer) -> asyncio.Future[bool]:
+        """End a consumer's leases with the next sweep of its queue. The result is False if it is present."""
+        queue, name = consumer
+        result = self._due.setdefault(queue, {})[name] = asyncio.get_running_loop().create_future()
+        if queue not in self._sweepers:
+            self._sweepers[queue] = asyncio.create_task(self._sweep_until_done(queue))
+        return result
+
+    async def _sweep_until_done(self, queue: str) -> None:
+        due = self._due[queue]
+        while due:
+            batch = {name: due.pop(name) for name in list(islice(due, SWEEP_CONSUMERS_MAX))}
+            try:
+                await self._sweep(queue, batch)
+            except ClusterError as error:
+                for name in _undecided(batch):
+                    batch[name].set_exception(error)
+        del self._due[queue], self._sweepers[queue]
+
+    async def _sweep(self, queue: str, batch: Results) -> None:
+        """End the leases of some consumers, and set their results."""
+        client, start = self._client, b""
         for _ in range(SCANS_MAX):
-            found = (await client.submit(FindAbandonedLeases(queue, name, start), timeout_ms=TIMEOUT_MS)).outcome
-            if not isinstance(found, AbandonedLeases) or found.is_present:  # refused: no queue, or a low level
-                return False
+            query = FindAbandonedLeases(queue, _undecided(batch), start)
+            found = (await client.submit(query, timeout_ms=TIMEOUT_MS)).outcome
+            if not isinstance(found, AbandonedLeases):  # refused: no queue, or a low level
+                return _decide(batch, is_gone=False)
+            _decide({name: batch[name] for name in found.present}, is_gone=False)
             for first in range(0, len(found.claims), SPANS_MAX):
                 await client.submit(Extend(queue, found.claims[first : first + SPANS_MAX], 0), timeout_ms=TIMEOUT_MS)
             if found.resume is None:
                 break
             start = found.resume
-        return True
+        return _decide(batch, is_gone=True)
+
+
+def _undecided(results: Results) -> list[str]:
+    """Return the consumers that still wait for a result. That of a restarted grace period is cancelled."""
+    return [name for name, result in results.items() if not result.done()]
+
+
+def _decide(results: Results, *, is_gone: bool) -> None:
+    for name in _undecided(results):
+        results[name].set_result(is_gone)

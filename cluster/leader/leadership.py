@@ -410,6 +410,8 @@ class Leadership:
         elif isinstance(operation, PreviewPublish | PreviewRedrive) and not is_misrouted(self._store, operation):
             line = f"dry run {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
             self._matching.add(line, self._dry_run(request, operation), (request.session, request.seq))
+        elif type(operation) is FindAbandonedLeases:
+            self._outbox.reply(request, self._find_abandoned_leases(operation))
         elif receive is None:
             assert is_query(request.operation)
             outcome, block = answer(self._store, request.operation)
@@ -423,8 +425,6 @@ class Leadership:
                 )
             elif type(operation) is ListWaiting and type(outcome) is WaitingList:
                 outcome = self.receives.dispatcher.waiting(operation.queue, self._monotonic())
-            elif type(operation) is FindAbandonedLeases and self._is_subscribed((operation.queue, operation.consumer)):
-                outcome = AbandonedLeases([], is_present=True)
             self._outbox.reply_encoded(request, encode_outcome(outcome), block)
         elif self.receives.awaits_indexing(request, receive):
             return False
@@ -438,6 +438,12 @@ class Leadership:
         else:
             self._outbox.reply(request, self._indexing.empty_outcome(request))
         return True
+
+    def _find_abandoned_leases(self, query: FindAbandonedLeases) -> Outcome:
+        present = {name for name in query.consumers if self._is_subscribed((query.queue, name))}
+        absent = [name for name in query.consumers if name not in present]
+        found, _ = answer(self._store, FindAbandonedLeases(query.queue, absent, query.start))
+        return AbandonedLeases(found.claims, found.resume, sorted(present)) if type(found) is AbandonedLeases else found
 
     def _dry_run(self, request: GatewayRequest, query: PreviewPublish | PreviewRedrive) -> Resumable[None]:
         """Answer a dry run, which matches messages against filters, when its turn comes."""

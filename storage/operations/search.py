@@ -158,21 +158,21 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
 
 class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=operation_tag):
-    """List a consumer's leases in one bounded scan, unless the leader knows that it is subscribed."""
+    """List the leases of consumers in one bounded scan. The leader leaves out those that are subscribed."""
 
     queue: str
-    consumer: str
+    consumers: list[str]
     start: bytes = b""
     """The `AbandonedLeases.resume` of the previous scan."""
 
 
 class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The leases that one scan has found. A consumer that `is_present` has abandoned none."""
+    """The leases that one scan has found. The consumers in `present` have abandoned none."""
 
     claims: list[Claim]
     resume: bytes | None = None
     """The `start` of the next scan; None at the end."""
-    is_present: bool = False
+    present: list[str] = []
 
 
 SearchQuery = SearchMessages | SearchContent | ListHolders | ListWaiting | BrowseByState | FindAbandonedLeases

@@ -1,4 +1,4 @@
-"""Finds the leases of one consumer, through the timers that end them."""
+"""Finds the leases of consumers, through the timers that end them."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ SEGMENTS_LOOKED_AT = 2000
 
 
 def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refused:
-    """Scan the lease and delay timers of a queue, soonest first. The leader checks the consumer's presence."""
+    """Scan the lease and delay timers of a queue, soonest first. The leader checks the consumers' presence."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
     prefix = keys.lane_prefix(keys.lane_of(keys.TIMER_CHUNK, keys.u32(queue.number)))
-    claims, unseen, looked_at = list[Claim](), queue.leased, 0
+    consumers = set(query.consumers)
+    claims, unseen, looked_at = list[Claim](), queue.leased if consumers else 0, 0
     for key, _ in state.scan(prefix, query.start):
         if not unseen:  # the remaining timers are those of delays, of which there may be millions
             break
@@ -34,6 +35,6 @@ def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refuse
         for segment in segments:
             if segment.token > 0 and segment.due_ms == due_ms:
                 unseen -= segment.count
-                if segment.consumer == query.consumer:
+                if segment.consumer in consumers:
                     claims.append(Claim(segment.token, chunk_id + segment.first, segment.count))
     return AbandonedLeases(claims)

@@ -76,7 +76,7 @@ def test_silent_gateway_gets_no_messages_until_it_responds_again(scene):
     scene.run_for(2.8)
     scene.send(scene.second, 2)
     assert attempts(healthy) == [1]
-    assert scene.do(scene.second, FindAbandonedLeases("q", "")).claims == [Claim(3, 1, 1)]
+    assert scene.do(scene.second, FindAbandonedLeases("q", [""])).claims == [Claim(3, 1, 1)]
     scene.gateway(scene.first).resume()
     scene.run_for(1.0)
     assert list(map(attempts, frozen)) == [[1], []], "its receives have waited, and none has failed"
@@ -116,7 +116,7 @@ def test_leases_are_abandoned_only_while_their_consumer_is_subscribed_nowhere(sc
     scene.crash([scene.leader])
     scene.boot(scene.leader)
     assert scene.serves(scene.leader)
-    assert scene.do(scene.first, FindAbandonedLeases("q", "worker")) == AbandonedLeases([], is_present=True)
+    assert scene.do(scene.first, FindAbandonedLeases("q", ["worker"])) == AbandonedLeases([], present=["worker"])
     if end == "unsubscribes":
         scene.announce(scene.second, "worker", is_present=False)
     elif end == "freezes":
@@ -124,7 +124,7 @@ def test_leases_are_abandoned_only_while_their_consumer_is_subscribed_nowhere(sc
     else:
         scene.crash([scene.second])
     scene.run_for(2.8)
-    assert scene.do(scene.first, FindAbandonedLeases("q", "worker")) == AbandonedLeases([Claim(1, 1, 1)])
+    assert scene.do(scene.first, FindAbandonedLeases("q", ["worker"])) == AbandonedLeases([Claim(1, 1, 1)])
 
 
 def test_subscribed_consumer_stays_active_without_credit_and_across_a_failover(scene):

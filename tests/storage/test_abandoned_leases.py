@@ -1,4 +1,4 @@
-"""The search for the leases of one consumer."""
+"""The search for the leases of consumers."""
 
 import pytest
 
@@ -13,11 +13,11 @@ from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import QueueSettings
 
 
-def scans(shard, consumer):
+def scans(shard, *consumers):
     """Return the message ids that each scan finds."""
     found, start = [], b""
     while start is not None:
-        outcome, _ = answer(shard.store, FindAbandonedLeases("q", consumer, start))
+        outcome, _ = answer(shard.store, FindAbandonedLeases("q", list(consumers), start))
         found.append([claim.message_id + at for claim in outcome.claims for at in range(claim.count)])
         start = outcome.resume
     return found
@@ -27,7 +27,7 @@ def scans(shard, consumer):
 def test_each_lease_of_the_consumer_is_found_once_among_others_and_delays(monkeypatch, segments_max):
     monkeypatch.setattr(leases, "SEGMENTS_LOOKED_AT", segments_max)
     shard = Shard()
-    assert answer(shard.store, FindAbandonedLeases("q", "a"))[0] == Refused(QUEUE_NOT_FOUND)
+    assert answer(shard.store, FindAbandonedLeases("q", ["a"]))[0] == Refused(QUEUE_NOT_FOUND)
     shard.do(PutQueue("q", QueueSettings()))
     shard.send(*[""] * 600)
     for token, consumer in enumerate("abab", 1):
@@ -38,6 +38,8 @@ def test_each_lease_of_the_consumer_is_found_once_among_others_and_delays(monkey
     assert sorted(number for scan in found for number in scan) == [*range(2, 141), *range(281, 421)]
     assert (len(found) == 1) == (segments_max > 7)
     assert not any(scans(shard, "c"))
+    assert sorted(number for scan in scans(shard, "a", "b", "c") for number in scan) == [*range(2, 561)]
+    assert scans(shard) == [[]]
 
 
 def test_delays_behind_the_last_lease_are_not_scanned(monkeypatch):

@@ -14,6 +14,7 @@ from tests.stream.test_subscriptions import pools
 from trimaran.api.stream import channel
 from trimaran.api.stream import pools as pools_module
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.search import FindAbandonedLeases
 
 LARGE = "a" * 200_000
 
@@ -215,6 +216,30 @@ async def test_leases_end_with_the_stream_if_it_asked_for_that_and_count_as_atte
         await departed(node)
     info = await ask(node, "GET", "/v1/queues/jobs")
     assert (info["ready"], info["leased"], info["dead"]) == (0, 1, 1)
+
+
+async def test_consumers_that_are_lost_together_share_the_scans_of_their_queue(node, monkeypatch):
+    """A scan for each would cost consumers times leases, and hold up the reads of all other queues."""
+    count, departures = 30, streams_of(node).departures
+    submit, scanned, may_scan = node.client.submit, [], asyncio.Event()
+
+    async def submit_slowly(operation, *arguments, **options):
+        if isinstance(operation, FindAbandonedLeases):
+            scanned.append(operation.consumers)
+            await may_scan.wait()
+        return await submit(operation, *arguments, **options)
+
+    monkeypatch.setattr(node.client, "submit", submit_slowly)
+    await send(node, "jobs", *map(str, range(count)))
+    async with connect(node) as peer:
+        for number in range(1, 1 + count):
+            await peer.subscribe(number, "jobs", consumer=f"c{number}", lease_ms=600_000, return_after_ms=0)
+            await peer.messages(number, 1)
+    await until(lambda: sum(map(len, [*scanned, *departures._due.values()])) == count)
+    may_scan.set()
+    await departed(node)
+    assert len(scanned) <= 2
+    assert (await counts(node), departures._due, departures._sweepers) == ((count, 0), {}, {})
 
 
 @pytest.mark.parametrize("event", ["reconnected", "unsubscribed", "in the grace period"])
