@@ -52,6 +52,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
     ) -> None:
         super().__init__()
         self._prefetch = prefetch
+        self._intakes: set[Intake] = set()
         self.client = AsyncClient(urls, key=key, ca=ca)
         self.queue: AsyncQueue[Any] = self.client.queue(queue)
         self.in_flight: WeakValueDictionary[str, AsyncMessage[Any]] = WeakValueDictionary()
@@ -66,6 +67,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
     async def shutdown(self) -> None:
         """Wait for pending acks, release all unsettled messages, and close the connections."""
         await super().shutdown()
+        while self._intakes:
+            await self._intakes.pop().close()
         await self.client.close()
 
     async def kick(self, message: BrokerMessage) -> None:
@@ -85,6 +88,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
         wakeup = asyncio.Event()
         intake = Intake(self.queue, self._prefetch, wakeup.set, grows=self._prefetch > 1)
+        self._intakes.add(intake)
         try:
             await _start(intake)
             while intake.error is None:
@@ -100,8 +104,11 @@ class TrimaranBroker(AsyncBroker, Aliased):
                 yield ackable
                 del ackable
             raise intake.error
-        finally:
-            await intake.close()
+        except Exception:
+            self._intakes.discard(intake)
+            raise
+        finally:  # If the worker is stopping, its tasks may run on until `shutdown`.
+            await (intake.stop_fetching() if intake in self._intakes else intake.close())
 
 
 async def _start(intake: Intake) -> None:

@@ -1,6 +1,8 @@
 """A worker whose connection breaks keeps its jobs if it reconnects in time, and stops them before others get them."""
 
 import asyncio
+import os
+import sys
 from contextlib import asynccontextmanager
 
 import pytest
@@ -12,6 +14,7 @@ from trimaran import AsyncClient
 from trimaran.api.stream import frames
 from trimaran.client import base_queue, workers
 from trimaran.client.prefetcher import Prefetcher
+from trimaran.taskiq import TrimaranBroker
 from trimaran.tasks import App
 from trimaran.tasks.worker import Worker
 
@@ -121,6 +124,54 @@ async def test_worker_notices_on_reconnecting_that_its_job_has_moved_on(node, cl
         await client.queue("tasks").cancel(1)
         link.is_down = False
         await until(lambda: events == ["started", "cancelled"])
+
+
+async def test_taskiq_worker_stays_subscribed_while_it_waits_for_its_tasks_to_end(node, client):
+    """Kubernetes kills a worker whose warm shutdown takes too long."""
+    broker = TrimaranBroker(f"http://127.0.0.1:{node.port}", queue="jobs", prefetch=5)
+    await client.queue("jobs", str).create()
+    await client.queue("jobs", str).send_batch(["running", "prefetched"])
+    listener = broker.listen()
+    running = await anext(listener)
+    await until(lambda: node.client.announcer._counts)
+    await listener.aclose()
+    info = await client.queue("jobs").info()
+    assert (running.data, info["ready"], info["leased"], len(node.client.announcer._counts)) == (b"running", 1, 1, 1)
+    await broker.shutdown()
+    await until(lambda: not node.client.announcer._counts)
+
+
+FORKING_WORKER = """
+import asyncio, os, sys
+from trimaran import AsyncClient
+from trimaran.client.prefetcher import Prefetcher
+
+async def main():
+    prefetcher = Prefetcher(print, 600)
+    await prefetcher.add_queue(AsyncClient(sys.argv[1]).queue("jobs", str))
+    await asyncio.to_thread(input)
+    if os.fork() == 0:
+        sys.stdin.read()
+    os._exit(0)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
+async def test_forked_child_does_not_keep_its_dead_parent_subscribed(node, client):
+    await client.queue("jobs", str).create()
+    read_end, write_end = os.pipe()
+    try:
+        argv = (sys.executable, "-c", FORKING_WORKER, f"http://127.0.0.1:{node.port}")
+        worker = await asyncio.create_subprocess_exec(*argv, stdin=read_end)
+        await until(lambda: node.client.announcer._counts)
+        os.write(write_end, b"fork and die\n")
+        assert await worker.wait() == 0
+        await until(lambda: not node.client.announcer._counts)
+    finally:
+        os.close(read_end)
+        os.close(write_end)  # ends the child
 
 
 async def test_worker_stays_subscribed_to_a_removed_queue_until_its_messages_are_settled(node, client):

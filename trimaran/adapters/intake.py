@@ -94,6 +94,12 @@ class Intake:
         if self._interruption is None:
             await self._prefetcher.resume(self._prefetch + max(0, len(self._finished_s) - 1))
 
+    async def stop_fetching(self) -> None:
+        """Release the prefetched messages. Until `close`, those that were taken still return if this process dies."""
+        if self._reviewer is not None:
+            self._reviewer.cancel()
+        await self._prefetcher.stop_fetching()
+
     async def close(self) -> None:
         """Stop fetching, release the messages that count towards the prefetch limit, and wait for pending acks."""
         if self._reviewer is not None:

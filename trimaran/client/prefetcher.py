@@ -111,16 +111,27 @@ class Prefetcher:
                 self._changed.set()
             await self._release(queue, _of_queue(self.fetched, queue))
 
-    async def close(self) -> None:
-        """Stop fetching, and release all buffered and unsettled messages."""
+    async def stop_fetching(self) -> None:
+        """Release the buffered messages, but stay subscribed, so that the others return if this process dies."""
+        await self._cancel_fetching()
+        self._queues.clear()
+        for queue, subscription in self._subscriptions.items():
+            subscription.set_credit(0)
+            await self._release(queue, _of_queue(self.fetched, queue))
+
+    async def _cancel_fetching(self) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait({self._task})
+
+    async def close(self) -> None:
+        """Stop fetching, and release all buffered and unsettled messages."""
+        await self._cancel_fetching()
         for subscription in [*self._subscriptions.values(), *(each for _, each in self._lingering)]:
             await subscription.stop()
         for timer in self._grace_timers.values():
             timer.cancel()
-        for queue in self._queues[:1]:
+        for queue in list(self._subscriptions)[:1]:
             await self._release(queue, [*self.fetched.values(), *self.unsettled.values()])
 
     async def resume(self, prefetch: int | None = None) -> None:

@@ -15,6 +15,7 @@ import msgspec
 
 from trimaran.client.errors import APIError
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, RESPONSE_TIMEOUT_S, RetryableError, failure
+from trimaran.client.transport.forks import not_inherited
 
 SUBPROTOCOL = "trimaran.v1.msgpack"
 REOPEN_AFTER_FAILURE_S = 1.0
@@ -180,9 +181,10 @@ class Stream:
                 socket = await self._connect(session)
                 await self._read_hello(socket)
             helpers = [asyncio.create_task(self._send_frames(socket)), asyncio.create_task(self._retire_when_idle())]
-            while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
-                self._heard_s = self._loop.time()
-                self._handle(_decode(message.data))
+            with not_inherited(socket.get_extra_info("socket")):
+                while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
+                    self._heard_s = self._loop.time()
+                    self._handle(_decode(message.data))
             log.debug("the stream to %s ended with code %s", self.url, socket.close_code)
             self._leave_node()
         except _RefusedError as refusal:
