@@ -23,6 +23,7 @@ from tests.simulation import broken_engines
 from tests.simulation.broken import BROKEN as SIMULATION
 from tests.simulation.broken import Variant
 from trimaran import cluster, storage
+from trimaran.api import stream
 
 Places = dict[Any, dict[str, Any]]
 
@@ -86,11 +87,11 @@ def has(thing: object, chain: str) -> bool:
 
 def places() -> Iterator[Any]:
     """Yield every module and class that a deliberate bug might patch."""
-    for package in (storage, cluster):
+    for package in (storage, cluster, stream):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             importlib.import_module(found.name)
     for name, module in list(sys.modules.items()):
-        if name.startswith(("trimaran.storage", "trimaran.cluster")):
+        if name.startswith(("trimaran.storage", "trimaran.cluster", "trimaran.api.stream")):
             yield module
             yield from (each for each in vars(module).values() if inspect.isclass(each) and each.__module__ == name)
     yield lmdb

@@ -131,9 +131,9 @@ def never_silent() -> None:
 
 def never_unresponsive() -> None:
     """Keep delivering to a stream that has let a lease expire in silence."""
-    from trimaran.api.stream.channel import Channel
+    from trimaran.api.stream import pools
 
-    setattr(Channel, "respond_by_s", property(lambda self: inf, lambda self, value: None))  # noqa: B010
+    pools.EXPIRY_MARGIN_S = -inf
 
 
 BROKEN: dict[str, Callable[[], None]] = {
