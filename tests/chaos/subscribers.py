@@ -89,19 +89,23 @@ class Subscribers:
     async def finish(self, outages: Iterable[Outage]) -> list[str]:
         """Drain the queue, stop, and return the violations."""
         assert self._running is not None
-        self._is_producing = False
+
+        async def has_arrivals() -> bool:
+            return bool(self.arrivals)
 
         async def is_empty() -> bool:
             status, queue = await self._cluster.call(self._names[0], "GET", f"/v1/queues/{QUEUE}")
             return status == 200 and not queue["ready"] + queue["leased"]
 
         try:
+            await eventually(has_arrivals, "the subscribers get a message")  # an upgrade may have used all the time
+            self._is_producing = False
             await eventually(is_empty, "the subscribers have acked all messages", DRAIN_S)
         finally:
+            self._is_producing = False
             self._stopped.set()
             await self._running
             await self._streams.close()
-        assert self.arrivals, "the subscribers got no message"
         return check_attempts(self.arrivals, list(outages))
 
     async def _run(self) -> None:
