@@ -247,10 +247,14 @@ async def test_replicas_follow_their_node_to_a_new_address(cluster: ShardedClust
     async def is_moved() -> bool:
         return (await cluster.call("n1", "PATCH", "/v1/cluster/members/n3", {"address": address}))[0] == 200
 
+    async def have_replicas_moved() -> bool:
+        status, document = await cluster.call("n1", "GET", "/v1/shards")
+        shards = document["shards"] if status == 200 else []
+        return [shard["replicas"][2]["address"].partition(":")[0] for shard in shards] == ["127.0.0.2"] * 3
+
     await eventually(is_moved, "n3 has its new address")
+    await eventually(have_replicas_moved, "each shard has recorded the new address")
     await cluster.healthy()
-    shards = (await cluster.ok("n1", "GET", "/v1/shards"))["shards"]
-    assert [shard["replicas"][2]["address"].partition(":")[0] for shard in shards] == ["127.0.0.2"] * 3
     cluster.nodes["n1"].kill()
     await check_backlog(cluster, "n2")
 
