@@ -26,8 +26,8 @@ STREAM_FIELDS = ("return_after_ms", "silence_ms")
 """The fields of a subscription that a receive does not have."""
 ABSENT_SUFFIX = "-polling"
 """Distinguishes the leases that a consumer takes while it has lost its subscription. No node ends those early."""
-HURRIED_S, UNHURRIED_S = 0.1, 5.0
-"""The interval between attempts to become present: while the consumer's leases are at stake, and otherwise."""
+URGENT_RETRY_S, USUAL_RETRY_S = 0.1, 5.0
+"""The interval between attempts to subscribe: while the consumer's leases are at stake, and otherwise."""
 
 
 def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -59,10 +59,10 @@ class Subscription(Generic[T]):
         on_presence: Callable[[bool], None] = lambda is_present: None,
     ) -> None:
         self._queue, self._params, self._deliver, self.on_stop = queue, params, deliver, on_stop
-        self._on_presence, self._stays = on_presence, "return_after_ms" in params
+        self._on_presence, self._stays_subscribed = on_presence, "return_after_ms" in params
         self._accepted: tuple[Stream, int] | None = None
         """The latest subscription that a node has accepted with `return_after_ms`."""
-        self._hurry_until_s = -math.inf
+        self._urgent_until_s = -math.inf
         self._is_absent = False
         """Whether that subscription has ended, so that a node may end the leases under this consumer's name."""
         self.credit = 0
@@ -114,14 +114,14 @@ class Subscription(Generic[T]):
         wait_s = 0.0  # Older leaders report a missing queue only at the end of a long poll.
         try:
             while True:
-                if wait_s or not self._stays:
+                if wait_s or not self._stays_subscribed:
                     await self._wait_for_credit()
-                stream = None if self._carried else await self._queue.client.nodes.stream(is_urgent=self._is_hurried)
+                stream = None if self._carried else await self._queue.client.nodes.stream(is_urgent=self._is_urgent)
                 if stream is not None:
                     await self._follow(stream)
                     await self._poll(0)  # This finds a working node, or raises the stream's error with its remedy.
                 if stream is None or stream.is_open:  # An open stream has refused the subscription for now.
-                    await self._poll(min(wait_s, HURRIED_S) if self._is_hurried else wait_s)
+                    await self._poll(min(wait_s, URGENT_RETRY_S) if self._is_urgent else wait_s)
                 wait_s = WAIT_S
         except Exception as error:
             self._reset()
@@ -131,8 +131,8 @@ class Subscription(Generic[T]):
             raise
 
     @property
-    def _is_hurried(self) -> bool:
-        return time.monotonic() < self._hurry_until_s
+    def _is_urgent(self) -> bool:
+        return time.monotonic() < self._urgent_until_s
 
     def _reset(self) -> None:
         self._task, self.credit = None, 0
@@ -145,7 +145,7 @@ class Subscription(Generic[T]):
     async def _wait_for_credit(self) -> None:
         """Wait until there is a reason to poll or to subscribe."""
         self._is_between_polls = True
-        timeout_s = (HURRIED_S if self._is_hurried else UNHURRIED_S) if self._stays else None
+        timeout_s = (URGENT_RETRY_S if self._is_urgent else USUAL_RETRY_S) if self._stays_subscribed else None
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
@@ -171,9 +171,10 @@ class Subscription(Generic[T]):
                 ended.set()
 
         def on_accepted() -> None:
-            if self._stays:  # While any node lacks the feature, the cluster's level is too low to end leases.
+            # While any node lacks the feature, the cluster's level is too low to end leases.
+            if self._stays_subscribed:
                 self._accepted = None if "return_after_ms" in stream.missing_features else pushing
-                self._is_absent, self._hurry_until_s = False, -math.inf
+                self._is_absent, self._urgent_until_s = False, -math.inf
                 self._on_presence(True)
 
         async def unsubscribe() -> None:
@@ -193,7 +194,7 @@ class Subscription(Generic[T]):
             self._pushing = None
             if self._accepted is pushing:
                 self._is_absent = True
-                self._hurry_until_s = time.monotonic() + 2 * self._params["return_after_ms"] / 1000
+                self._urgent_until_s = time.monotonic() + 2 * self._params["return_after_ms"] / 1000
             self._queue.client.run_cleanup(unsubscribe())
         if errors:
             raise errors[0]
