@@ -25,6 +25,8 @@ from trimaran.storage.roles import matcher, matches
 from trimaran.storage.work.usage import is_for_key
 
 CANCELLED = "An operator cancelled the change."
+NODE_WAIT_S = 2 * REDIAL_S[1]
+"""How long a plan waits for a node's response. A node that has just started may not have been dialled yet."""
 BALANCE_WAIT_S = 10.0
 """How long a balance waits for a node's response. It needs every node, and one that was just added may be busy."""
 LINKS_NOTE = (
@@ -67,7 +69,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
     """Plan how to reach a goal, and change nothing. Raises `ChangeError` and `ClusterError`."""
     shard_map = await _idle_map(router)
     members = [node.name for node in router.status().nodes]
-    wait_s = BALANCE_WAIT_S if goal.kind == "balance" else 2 * REDIAL_S[1]
+    wait_s = BALANCE_WAIT_S if goal.kind == "balance" else NODE_WAIT_S
     resources = await _node_resources(router, set(members) - {goal.leaving, *shard_map.drained}, wait_s)
     drained = (goal.leaving,) if goal.kind == "drain" else ()
     usable = [node for node in members if node not in (*shard_map.drained, *drained)]
@@ -116,7 +118,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
 
 
 async def _node_resources(router: ShardRouter, expected: Set[str], wait_s: float) -> dict[str, ResourcesResponse]:
-    """Return the resources of the nodes that respond. One that has just started may not have been dialled yet."""
+    """Return the resources of the nodes that respond, and wait up to `wait_s` for the `expected` ones."""
     deadline_s = time.monotonic() + wait_s
     while True:
         resources = await router.resources(timeout_ms=TIMEOUT_MS)
@@ -201,7 +203,8 @@ async def check_plan(router: ShardRouter, shard_map: ShardMap, planned: Sequence
     before it begins, when the earlier ones have used up and freed space.
     """
     nodes = {node.name: node.address for node in router.status().nodes}
-    resources = await router.resources(timeout_ms=TIMEOUT_MS)
+    destinations = {node for task in planned for node in task.nodes} & nodes.keys()
+    resources = await _node_resources(router, destinations, NODE_WAIT_S)
     origins = {shard: shard for shard in (0, *shard_map.shards)}
     sizes, names, copied = dict[int, int](), dict[int, Names](), list[int]()
     for task in planned:

@@ -1,15 +1,17 @@
-"""A plan that is made just after a node was added waits for that node."""
+"""A plan that is made just after a node was added or restarted waits for that node."""
 
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
 from tests.shards.offline import MAP, NODES, OfflineRouter
 from trimaran.cluster.network.wire import ResourcesResponse
-from trimaran.cluster.shards import plans
+from trimaran.cluster.shards import plans, tasks
 from trimaran.cluster.shards.errors import ChangeError
+from trimaran.storage.records.shards import Task
 
 
 @pytest.fixture
@@ -21,13 +23,13 @@ async def router(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[OfflineRouter
     async def resources(*, timeout_ms: int) -> dict[str, ResourcesResponse]:
         clock.now_s += 1
         nodes = [name for name in NODES if name != "n4" or clock.now_s >= router.connected_s]
-        return dict.fromkeys(nodes, SimpleNamespace(spare_bytes=1 << 40))
+        return dict.fromkeys(nodes, SimpleNamespace(spare_bytes=1 << 40, shard_ports=list(range(8))))
 
     monkeypatch.setattr(router, "resources", resources)
     monkeypatch.setattr(plans, "time", clock)
     monkeypatch.setattr(plans, "_idle_map", AsyncMock(return_value=MAP))
     monkeypatch.setattr(plans, "measure_families", AsyncMock(return_value=[]))
-    monkeypatch.setattr(plans, "check_plan", AsyncMock(side_effect=lambda _, __, planned: [0] * len(planned)))
+    monkeypatch.setattr(tasks, "shard_bytes", AsyncMock(return_value=0))
     yield router
     await router.close()
 
@@ -52,3 +54,17 @@ async def test_balance_names_a_node_that_is_down(router: OfflineRouter) -> None:
     router.connected_s = 3600.0
     with pytest.raises(ChangeError, match="n4 did not respond"):
         await plans.make_plan(router, plans.Goal("balance"))
+
+
+async def test_move_waits_for_a_drained_node_that_has_just_returned(router: OfflineRouter) -> None:
+    plans._idle_map.return_value, router.connected_s = replace(MAP, drained=("n4",)), 3.0
+    plan = await plans.make_plan(router, plans.Goal("move", shard=1, nodes=("n4",), leaving="n3"))
+    assert [each.task.nodes for each in plan.effects] == [("n4",)]
+
+
+async def test_gateway_that_did_not_make_the_plan_also_waits_for_its_nodes(router: OfflineRouter) -> None:
+    move, router.connected_s = Task("move", 1, nodes=("n4",), leaving="n3"), 2.0
+    assert await plans.check_plan(router, MAP, [move]) == [0]
+    router.connected_s = 3600.0
+    with pytest.raises(ChangeError, match="n4 is not responding"):
+        await plans.check_plan(router, MAP, [move])
