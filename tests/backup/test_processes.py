@@ -116,7 +116,7 @@ async def test_restore_after_a_backup_under_load_keeps_the_history_and_reuses_no
         await asyncio.gather(trimaran(*same, configs["n2"]), trimaran(*same, configs["n3"]))
         cluster.nodes["n2"].start()
         cluster.nodes["n3"].start()
-        await cluster.ready(*cluster.nodes)
+        await cluster.connected()
         await cluster.same_digest()
         assert (await cluster.ok("n1", "GET", "/v1/cluster"))["cluster"] == first["cluster"]
         assert (await cluster.call("n1", "POST", MESSAGES, {"body": "too early"}))[0] == 503

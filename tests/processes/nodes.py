@@ -175,7 +175,7 @@ class Cluster:
         for node in self.nodes.values():
             node.start()
         try:
-            await self.ready(*self.nodes)
+            await self.connected()
         except BaseException:
             await self.__aexit__()
             raise
@@ -212,6 +212,23 @@ class Cluster:
                 return (await self.call(name, "GET", "/readyz"))[0] == 200
 
             await eventually(is_ready, f"{name} is ready", self.start_timeout_s)
+
+    async def connected(self, *names: str) -> None:
+        """Wait until the given nodes, or all, are ready and reach each other. Readiness needs only a majority.
+
+        A node that requires an access key does not show its connections, so only its readiness counts.
+        """
+        names = names or tuple(self.nodes)
+        await self.ready(*names)
+        for name in names:
+
+            async def reaches_all(name: str = name) -> bool:
+                status, document = await self.call(name, "GET", "/v1/cluster")
+                if status != 200:
+                    return status == 401
+                return {each["name"] for each in document["nodes"] if each["reachable"]} >= set(names)
+
+            await eventually(reaches_all, f"{name} reaches {', '.join(names)}", self.start_timeout_s)
 
     async def leader(self, *seen_by: str) -> str:
         """Wait until all the given nodes agree on a leader, and return its name."""

@@ -83,7 +83,7 @@ async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:
     for node in cluster.nodes.values():
         node.kill()
         node.start()
-    await cluster.ready(*cluster.nodes)
+    await cluster.connected()
     await progress(load, 300)
     await load.finish()
 

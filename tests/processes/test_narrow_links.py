@@ -44,7 +44,7 @@ async def narrow_cluster(directory: Path, extra: tuple[str, ...] = ()) -> AsyncI
                 node.argv[node.argv.index("--peers") + 1] = ",".join(map("=".join, peers.items()))
             for node in cluster.nodes.values():
                 node.start()
-            await cluster.ready(*cluster.nodes)
+            await cluster.connected()
             yield cluster
         finally:
             for link in links:

@@ -92,7 +92,7 @@ async def test_empty_bodies_that_the_working_tree_migrated_are_readable_by_0_2_0
         await upgrade.stop(cluster, signal.SIGTERM, *cluster.nodes)
 
         start(cluster, "f8d3623c")
-        await cluster.ready(*cluster.nodes)
+        await cluster.connected()
         assert [each["damages"] for each in await scrub(api)] == [0] * 3
         assert bodies(await api.receive("q")) == EMPTY
         await upgrade.check_replicas(cluster)

@@ -67,12 +67,7 @@ async def test_dead_node_of_three_is_removed_and_rebuilt_at_its_address(tmp_path
         set_addresses(cluster, {name: each.raft for name, each in cluster.nodes.items()} | {"n5": dead.raft})
         node.start()
         await eventually(lambda: responds("PUT", "n5", {"address": dead.raft}), "n5 is added")
-        await cluster.ready("n5")
-
-        async def are_reachable() -> bool:
-            return all(each["reachable"] for each in (await cluster.ok("n1", "GET", "/v1/cluster"))["nodes"])
-
-        await eventually(are_reachable, "the gateway of n1 has connected to n5")
+        await cluster.connected()
         await cluster.change("balance")
         assert await cluster.placement() == {1: ["n1", "n2", "n5"]}
         assert (await cluster.ok("n5", "GET", "/v1/queues/orders"))["ready"] == 1

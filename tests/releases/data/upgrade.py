@@ -54,7 +54,7 @@ async def start_working_tree(cluster):
     WORKING_TREE.install(*cluster.nodes.values())
     for node in cluster.nodes.values():
         node.start()
-    await cluster.ready(*cluster.nodes)
+    await cluster.connected()
 
 
 async def finish(api):
@@ -100,7 +100,7 @@ async def each_as_leader(api):
             await stop(cluster, signal.SIGTERM, leader)
             for name in (third, leader):
                 cluster.nodes[name].start()
-            await cluster.ready(*cluster.nodes)
+            await cluster.connected()
         assert await cluster.leader() == target
         api.node = target
         yield target
