@@ -285,8 +285,9 @@ class Gateways:
         replica = self._lifecycle.replica
         if isinstance(replica, RepairStub) or not replica.report().serving:
             return ScrubResponse(number, "this replica is not the leader")
-        replica.scrub.request_pass()
-        return ScrubResponse(number, None, replica.clock.now_ms())
+        asked_ms = replica.clock.now_ms()
+        replica.scrub.request_pass(asked_ms)
+        return ScrubResponse(number, None, asked_ms)
 
     # --- responses and reports after a tick ---------------------------------------------------------------------------
 

@@ -171,7 +171,7 @@ class Scrub:
         """The last pass that met the known damage."""
         self._votes: dict[int, _Votes] = {}
         self._awaited_index = 0
-        self._is_requested = False
+        self._is_requested, self._asked_ms = False, 0
         self.damage: str | None = None
         """Description of the damage that the scrub has found in this replica's store, or None."""
         self.damaged_entries = frozenset[int]()
@@ -333,9 +333,12 @@ class Scrub:
 
     # --- on the leader ------------------------------------------------------------------------------------------------
 
-    def request_pass(self) -> None:
-        """Start a pass as soon as the current one has finished."""
-        self._is_requested = True
+    def request_pass(self, asked_ms: int = 0) -> None:
+        """Start a pass as soon as the current one has finished.
+
+        Its start time is at least `asked_ms`, by which callers recognize it. The leader's clock may slew back by then.
+        """
+        self._is_requested, self._asked_ms = True, max(self._asked_ms, asked_ms)
 
     def due(self, now_ms: int, now_s: float) -> bytes | None:
         """Return the marker to propose now, or None. Call `proposed` once it has been appended to the log."""
@@ -345,7 +348,7 @@ class Scrub:
         if marker is None or (digested is not None and not digested.next_key):
             is_due = marker is None or now_ms - marker.pass_ms >= self._settings.interval_ms
             if self._is_requested or (self._settings.interval_ms and is_due):
-                return _Marker(now_ms, b"").encode()
+                return _Marker(max(now_ms, self._asked_ms), b"").encode()
             return None
         if digested is None:
             return marker.encode()  # repeat the span, because its end is not known here
@@ -364,7 +367,8 @@ class Scrub:
     def proposed(self, index: int, payload: bytes) -> None:
         """Record that the marker was appended at `index`. No other is due until it is applied."""
         self._awaited_index = index
-        if not _decode(payload).start:
+        marker = _decode(payload)
+        if not marker.start and marker != self._marker:  # a repeated first span starts no pass
             self._is_requested = False
 
     def stop_leading(self) -> None:

@@ -134,6 +134,25 @@ def test_scrub_requested_during_a_pass_runs_afterwards() -> None:
     assert passes(cluster) == {3}
 
 
+def test_requested_pass_does_not_seem_older_than_its_request_if_the_clock_slews_back() -> None:
+    """`trimaran scrub` waits for a pass that began at the time of its request or later."""
+    cluster = filled(ScrubSettings(interval_ms=0))
+    leader = cluster.replicas[cluster.leader]
+    asked_ms = leader.clock.now_ms() + 500
+    leader.scrub.request_pass(asked_ms)
+    cluster.run(5.0)
+    assert {replica.scrub.counters.began_ms for replica in cluster.replicas.values()} == {asked_ms}
+
+
+def test_request_is_not_used_up_by_repeating_the_first_span_of_an_earlier_pass() -> None:
+    cluster = filled()
+    leader = cluster.replicas[cluster.leader].scrub
+    leader._marker, leader._digested = leader._marker._replace(pass_ms=leader._marker.pass_ms + 1, start=b""), None
+    leader.request_pass()
+    cluster.run(4.0)
+    assert passes(cluster) == {3}
+
+
 @pytest.mark.parametrize("key", [b"m", b"n", b"c", b"s"])
 @pytest.mark.parametrize("leads", [True, False])
 def test_scrub_marks_the_replica_that_differs_from_the_majority(leads: bool, key: bytes) -> None:
