@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import errno
 import logging
 import os
 import resource
@@ -119,12 +120,17 @@ def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_trac
     os._exit(code)
 
 
-def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop) -> None:
-    """Exit the process on an unhandled exception in a callback or task, instead of merely logging it."""
+def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop, *, has_store: bool = False) -> None:
+    """Exit the process on an unhandled exception in a callback or task, instead of merely logging it.
+
+    In a process that `has_store`, an I/O error or a read-only file system is a disk failure, whichever call met it.
+    """
 
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception") or RuntimeError(context["message"])
-        if not _is_late_tls_write(error, context):
+        if has_store and isinstance(error, OSError) and error.errno in (errno.EIO, errno.EROFS):
+            fail("storage failed", error, code=EXIT_DISK_FAILED)
+        elif not _is_late_tls_write(error, context):
             fail("unexpected error", error)
 
     loop.set_exception_handler(handle)

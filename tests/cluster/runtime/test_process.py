@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import json
 import socket
@@ -61,3 +62,29 @@ def test_tls_write_to_a_lost_connection_does_not_end_the_process(monkeypatch: py
 
     uvloop.run(report())
     assert failures == [bug]
+
+
+@pytest.mark.parametrize(
+    ("number", "has_store", "expected"),
+    [
+        (errno.EIO, True, ("storage failed", process.EXIT_DISK_FAILED)),
+        (errno.EROFS, True, ("storage failed", process.EXIT_DISK_FAILED)),
+        (errno.EBADF, True, ("unexpected error", process.EXIT_FAILED)),
+        (errno.EIO, False, ("unexpected error", process.EXIT_FAILED)),
+    ],
+)
+def test_disk_error_outside_the_stores_guarded_calls_is_a_disk_failure(monkeypatch, number, has_store, expected):
+    """On a failed disk even deleting a temporary file raises an error, and a restart would not help."""
+    failures = []
+    monkeypatch.setattr(process, "fail", lambda event, _, code=process.EXIT_FAILED: failures.append((event, code)))
+
+    def delete_file() -> None:
+        raise OSError(number, "cannot delete")
+
+    async def run() -> None:
+        exit_on_unhandled_error(asyncio.get_running_loop(), has_store=has_store)
+        asyncio.get_running_loop().call_soon(delete_file)
+        await asyncio.sleep(0)
+
+    uvloop.run(run())
+    assert failures == [expected]
