@@ -247,19 +247,28 @@ class Cluster:
         return {count: document[count] for count in ("ready", "leased", "delayed")}
 
     async def digests(self) -> dict[int, dict[str, str]]:
-        """Wait until the replicas of each shard have applied the same index, and return their digests by node."""
+        """Wait until the replicas of each shard have applied the same index, and return their digests by node.
+
+        A node omits a replica that it has not heard from yet, so each one that any node lists must be there.
+        """
 
         async def converged() -> dict[int, dict[str, str]] | None:
-            found, indexes = dict[int, dict[str, str]](), dict[int, int]()
+            found, indexes, listed = dict[int, dict[str, str]](), dict[int, int](), dict[int, set[str]]()
             for name in self.nodes:
+                status, document = await self.call(name, "GET", "/v1/cluster")
+                for each in document["shards"] if status == 200 else ():
+                    listed.setdefault(each["shard"], set()).update(one["name"] for one in each.get("replicas", ()))
                 status, document = await self.call(name, "GET", "/v1/cluster/digest")
-                if status != 200:
+                if status != 200 or document.get("failures"):
                     return None
                 for each in document["shards"]:
                     if indexes.setdefault(each["shard"], each["applied_index"]) != each["applied_index"]:
                         return None
                     found.setdefault(each["shard"], {})[name] = each["digest"]
-            return found
+            is_complete = all(
+                shard in found and names & self.nodes.keys() <= found[shard].keys() for shard, names in listed.items()
+            )
+            return found if is_complete else None
 
         return dict(await eventually(converged, "all replicas have applied the same"))
 

@@ -35,6 +35,7 @@ async def test_message_damaged_on_every_node_is_one_problem_and_blocks_no_backup
         for queue in ("jobs", "mail", "mail-dead"):
             await api(f"PUT /v1/queues/{queue}", {})
         await cluster.change("enable")
+        await cluster.healthy()
         await api.send("jobs", "before", MARK, "after")
         await cluster.digests()
         for node in cluster.nodes.values():
