@@ -9,6 +9,7 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.sockets import REDIAL_S
 from trimaran.cluster.network.wire import ResourcesResponse
@@ -127,6 +128,18 @@ async def _node_resources(router: ShardRouter, expected: Set[str], wait_s: float
         await asyncio.sleep(REDIAL_S[0])
 
 
+async def _shard_bytes(router: ShardRouter, shard: int) -> int:
+    """Return the size of a copy of a shard. Wait as a request would, because no replica is ready during an election."""
+    deadline_s = time.monotonic() + TIMEOUT_MS / 1000
+    while True:
+        try:
+            return await tasks.shard_bytes(router, shard)
+        except ClusterError:
+            if time.monotonic() >= deadline_s:
+                raise
+        await asyncio.sleep(REDIAL_S[0])
+
+
 def _balance(planner: Planner, shards: int) -> list[str]:
     """Plan the balancing, and return notes on what it cannot achieve."""
     wanted = shards or planner.default_shards()
@@ -211,7 +224,7 @@ async def check_plan(router: ShardRouter, shard_map: ShardMap, planned: Sequence
         tasks.check_task(shard_map, task, nodes)
         origin = origins[task.shard]
         if origin not in sizes:
-            sizes[origin] = await tasks.shard_bytes(router, origin)
+            sizes[origin] = await _shard_bytes(router, origin)
         tasks.check_space(task, sizes[origin], resources)
         tasks.check_ports(shard_map, task, resources)
         if task.kind != "move":

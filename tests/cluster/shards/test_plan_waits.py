@@ -1,4 +1,4 @@
-"""A plan that is made just after a node was added or restarted waits for that node."""
+"""A plan waits for a node that has just started, and for the end of an election."""
 
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.shards.offline import MAP, NODES, OfflineRouter
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.shards import plans, tasks
 from trimaran.cluster.shards.errors import ChangeError
@@ -67,4 +68,19 @@ async def test_gateway_that_did_not_make_the_plan_also_waits_for_its_nodes(route
     assert await plans.check_plan(router, MAP, [move]) == [0]
     router.connected_s = 3600.0
     with pytest.raises(ChangeError, match="n4 is not responding"):
+        await plans.check_plan(router, MAP, [move])
+
+
+async def test_plan_waits_for_a_shard_that_is_changing_its_leader(router: OfflineRouter) -> None:
+    move, router.connected_s = Task("move", 1, nodes=("n4",), leaving="n3"), 0.0
+    unready = ClusterError("not_done", "no replica of shard 1 is ready")
+    tasks.shard_bytes.side_effect = [unready, 7]
+    assert await plans.check_plan(router, MAP, [move]) == [7]
+
+    def stay_unready(*_: object) -> None:
+        plans.time.now_s += 4
+        raise unready
+
+    tasks.shard_bytes.side_effect = stay_unready
+    with pytest.raises(ClusterError, match="no replica of shard 1 is ready"):
         await plans.check_plan(router, MAP, [move])
