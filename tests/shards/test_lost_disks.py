@@ -10,6 +10,7 @@ import pytest
 from tests.deploy.test_systemd import ServiceManager
 from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
+from trimaran.cluster.replica.readiness import NO_LEADER
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 
@@ -49,8 +50,14 @@ async def test_replacing_each_disk_after_the_obvious_signal_loses_nothing(cluste
         else:
             node.start()
             await cluster.ready(name)
-        shard = (await cluster.ok(name, "GET", "/v1/cluster"))["shards"][1]
-        (own,) = [each for each in shard["replicas"] if each["name"] == name]
+
+        async def own_replica(name: str = name) -> dict | None:
+            """Leaders are spread once a node is ready, and a handover hides the replica's state for a moment."""
+            shard = (await cluster.ok(name, "GET", "/v1/cluster"))["shards"][1]
+            (own,) = [each for each in shard["replicas"] if each["name"] == name]
+            return None if own["trouble"] == NO_LEADER else own
+
+        own = await eventually(own_replica, f"{name} knows the leader of shard 1")
         assert (own["reachable"], own["trouble"]) == (True, None)
     await cluster.healthy()
     assert (await cluster.counts("n1", "orders"))["ready"] == MESSAGES
