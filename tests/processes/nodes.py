@@ -213,22 +213,21 @@ class Cluster:
 
             await eventually(is_ready, f"{name} is ready", self.start_timeout_s)
 
-    async def connected(self, *names: str) -> None:
-        """Wait until the given nodes, or all, are ready and reach each other. Readiness needs only a majority.
+    async def connected(self) -> None:
+        """Wait until all nodes are ready and reach each other. Readiness needs only a majority.
 
         A node that requires an access key does not show its connections, so only its readiness counts.
         """
-        names = names or tuple(self.nodes)
-        await self.ready(*names)
-        for name in names:
+        await self.ready(*self.nodes)
+        for name in self.nodes:
 
             async def reaches_all(name: str = name) -> bool:
                 status, document = await self.call(name, "GET", "/v1/cluster")
                 if status != 200:
                     return status == 401
-                return {each["name"] for each in document["nodes"] if each["reachable"]} >= set(names)
+                return {each["name"] for each in document["nodes"] if each["reachable"]} >= self.nodes.keys()
 
-            await eventually(reaches_all, f"{name} reaches {', '.join(names)}", self.start_timeout_s)
+            await eventually(reaches_all, f"{name} reaches all nodes", self.start_timeout_s)
 
     async def leader(self, *seen_by: str) -> str:
         """Wait until all the given nodes agree on a leader, and return its name."""
