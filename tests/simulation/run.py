@@ -278,9 +278,9 @@ def run_plan(plan: Plan, variant: Variant = UNBROKEN, *, transcript: bool = Fals
 
     run, check, detail = Run(plan, variant, log if transcript else None), None, ""
     gc.disable()  # saves a tenth of the time, and costs a few megabytes until the run ends
-    # After days of downtime, more timers are due than one entry runs, and the model can only run all of them at once.
-    has_downtime = any(event.kind == "downtime" for episode in plan.episodes for event in episode.events)
-    timer_steps = 1_000_000 if has_downtime else scheduled_work.TIMER_STEPS_MAX
+    # After a jump of time, more timers are due than one entry runs, and the model can only run all of them at once.
+    may_jump = any(event.kind in ("downtime", "clock_jump") for episode in plan.episodes for event in episode.events)
+    timer_steps = 1_000_000 if may_jump else scheduled_work.TIMER_STEPS_MAX
     try:
         with patch.object(scheduled_work, "TIMER_STEPS_MAX", timer_steps):
             run.execute()
