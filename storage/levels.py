@@ -25,6 +25,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
     9   not released yet
         a restore records the ids that it skips, and keeps the acks of the others known (`storage.rules.backup`)
         `bytes_max` and `one_per_group` in a receive; the work of a consumer that has disconnected can be passed on
+        an expired session has a grace period, so that it outlasts a jump of cluster time (`storage.rules.sessions`)
 """
 
 from __future__ import annotations

@@ -53,7 +53,12 @@ next entry. Bounds how much a tick reads and keeps in memory.
 """
 
 SESSION_WINDOW_MS = 10 * 60 * 1000
-"""How long the outcomes of an idle gateway session are kept. A gateway's requests time out much earlier."""
+"""How long a gateway session must be idle before it expires. A gateway's requests time out much earlier."""
+
+SESSION_GRACE_MS = 5 * 60 * 1000
+"""From level 9, how long an expired session is kept after its expiry was noticed. It may have expired only because
+cluster time jumped, and its gateway may be about to resend an operation. At most `SESSION_WINDOW_MS`.
+"""
 
 FORGET_RUNS_MAX = 128
 """Maximum runs of a session's outcomes that are deleted in one step; timers delete the rest. None can be deleted while

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from trimaran.storage import keys, records
-from trimaran.storage.limits import FORGET_RUNS_MAX, SESSION_WINDOW_MS
+from trimaran.storage.limits import FORGET_RUNS_MAX, SESSION_GRACE_MS, SESSION_WINDOW_MS
 from trimaran.storage.records import Session
 from trimaran.storage.work.sessions import drop_runs
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -20,13 +20,19 @@ def outcomes_due(work: UnitOfWork, session: int, steps_max: int) -> int:
     return dropped
 
 
-def session_due(work: UnitOfWork, timer: bytes, session: int) -> int:
-    """Delete a session that was idle for its whole window, or set its timer again. Returns the steps done."""
+def session_due(work: UnitOfWork, timer: bytes, due_ms: int, session: int) -> int:
+    """Delete a session that was idle for its window and its grace period, or set its timer again.
+
+    Returns the steps done. A timer that is due after the end of the window marks the end of the grace period.
+    """
     record = _find(work, session)
     assert record is not None, "a session's timer belongs to a session"
-    if record.last_seen_ms + SESSION_WINDOW_MS > work.now_ms:
+    until_ms = record.last_seen_ms + SESSION_WINDOW_MS
+    if work.level >= 9 and due_ms <= until_ms <= work.now_ms:
+        until_ms = work.now_ms + SESSION_GRACE_MS
+    if until_ms > work.now_ms:
         work.state.delete(timer)
-        work.set_timer(record.last_seen_ms + SESSION_WINDOW_MS, keys.TIMER_SESSION, keys.u64(session))
+        work.set_timer(until_ms, keys.TIMER_SESSION, keys.u64(session))
         return 0
     if drop_runs(work.state, keys.outcomes_prefix(session), inf, FORGET_RUNS_MAX) == FORGET_RUNS_MAX:
         return FORGET_RUNS_MAX  # the timer stays, to delete the remaining runs

@@ -64,7 +64,7 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
     if kind in (keys.TIMER_QUEUE, keys.TIMER_TOPIC):
         return _clean(work, timer, kind, keys.read_u32(subject), steps_max)
     if kind == keys.TIMER_SESSION:
-        return session_due(work, timer, keys.read_u64(subject))
+        return session_due(work, timer, due_ms, keys.read_u64(subject))
     if kind == keys.TIMER_FILTER:
         return filter_index_due(work, timer, *keys.read_filter_subject(subject), steps_max)
     if kind == keys.TIMER_KEYS:

@@ -12,7 +12,8 @@ from tests.storage.harness import at_level
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.limits import FORGET_RUNS_MAX, KEY_WINDOW_MS, SESSION_WINDOW_MS
+from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.limits import FORGET_RUNS_MAX, KEY_WINDOW_MS, SESSION_GRACE_MS, SESSION_WINDOW_MS
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
@@ -39,8 +40,8 @@ START_MS = 1_000_000
 class Shard:
     """A state, and the log that produced it."""
 
-    def __init__(self) -> None:
-        self.store = at_level(MemoryStore())
+    def __init__(self, level: int = LEVEL_MAX) -> None:
+        self.store = at_level(MemoryStore(), level)
         self.now_ms = START_MS
         self.seq = 0
 
@@ -300,7 +301,8 @@ def test_accumulated_outcomes_are_deleted_in_bounded_steps(shard: Shard) -> None
 
 def test_idle_session_with_many_outcomes_is_deleted_in_bounded_steps(shard: Shard) -> None:
     pile_up(shard, 3 * FORGET_RUNS_MAX)
-    shard.now_ms += SESSION_WINDOW_MS
+    shard.after(SESSION_WINDOW_MS)
+    shard.now_ms += SESSION_GRACE_MS
     while before := remembered(shard):
         assert list(shard.store.scan(b"s"))
         shard.entry(encode_item(0, 0, RunTimers(50)))
@@ -309,13 +311,31 @@ def test_idle_session_with_many_outcomes_is_deleted_in_bounded_steps(shard: Shar
     assert not list(shard.store.scan(b"s"))
 
 
-def test_idle_session_is_deleted(shard: Shard) -> None:
-    shard.send("a")
-    shard.after(SESSION_WINDOW_MS - 1)
+@pytest.mark.parametrize(
+    ("level", "pauses_ms"), [(8, [SESSION_WINDOW_MS - 1]), (LEVEL_MAX, [SESSION_WINDOW_MS, SESSION_GRACE_MS - 1])]
+)
+def test_idle_session_is_deleted(level: int, pauses_ms: list[int]) -> None:
+    shard = Shard(level)
+    shard.do(PutQueue("q", QueueSettings()))
+    for pause_ms in pauses_ms:
+        shard.after(pause_ms)
     assert list(shard.store.scan(b"s"))
     shard.after(1)
     assert not list(shard.store.scan(b"s"))
     assert not list(shard.store.scan(b"o"))
+
+
+@pytest.mark.parametrize("jump_ms", [SESSION_WINDOW_MS, SESSION_WINDOW_MS + SESSION_GRACE_MS, 24 * 3_600_000])
+@pytest.mark.parametrize("idle_before_ms", [0, SESSION_WINDOW_MS - 1, SESSION_WINDOW_MS])
+def test_operation_that_is_resent_after_a_jump_of_time_takes_effect_once(
+    shard: Shard, idle_before_ms: int, jump_ms: int
+) -> None:
+    shard.after(idle_before_ms)
+    sent = shard.send("a")
+    shard.after(jump_ms)
+    shard.after(SESSION_GRACE_MS - 1)
+    assert shard.do(Send("q", 1), encode_block([(b"a", b"")]), seq=shard.seq) == sent
+    assert shard.counts() == (1, 0, 0, 1)
 
 
 def test_idempotency_key_is_bound_to_one_request(shard: Shard) -> None:

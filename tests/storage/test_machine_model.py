@@ -8,9 +8,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from tests.storage.model.comparison import ModelComparison
+from tests.storage.model.invariants import timers_of_kind
 from tests.storage.model.state import Body
 from trimaran.storage import keys
-from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, SESSION_WINDOW_MS
+from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, SESSION_GRACE_MS, SESSION_WINDOW_MS
 from trimaran.storage.operations.entry import Forget, Keyed, Operation
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
@@ -224,7 +225,14 @@ class Rules(ModelComparison):
         for number, session in list(self.model.sessions.items()):
             if get(keys.session_key(number)) is None:
                 assert session.last_seen_ms + SESSION_WINDOW_MS <= now_ms
+                assert self.model.level < 9 or session.grace_until_ms <= now_ms
                 del self.model.sessions[number]
+        for due_ms, subject in timers_of_kind(self.stores[0], keys.TIMER_SESSION):
+            session = self.model.sessions[keys.read_u64(subject)]
+            if session.grace_until_ms is None and due_ms > session.last_seen_ms + SESSION_WINDOW_MS:
+                assert session.last_seen_ms + SESSION_WINDOW_MS <= now_ms
+                assert due_ms == now_ms + SESSION_GRACE_MS
+                session.grace_until_ms = due_ms
         self.compare()
 
     @rule(keep=st.integers(0, 3), crash=st.booleans())

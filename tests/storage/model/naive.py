@@ -91,7 +91,7 @@ class Naive:
         if not session_id:
             return self.do(operation, bodies, actual)
         session = self.sessions.setdefault(session_id, Session(self.now_ms))
-        session.last_seen_ms = self.now_ms
+        session.last_seen_ms, session.grace_until_ms = self.now_ms, None
         if isinstance(operation, Forget):
             session.below = max(session.below, operation.below)
             return Done()
@@ -537,13 +537,11 @@ class Naive:
         self.links.drop_deleted()
         self.indexing.due()
         self.keys.due()
-        silent = [
-            number
-            for number, session in self.sessions.items()
-            if session.last_seen_ms + limits.SESSION_WINDOW_MS <= now_ms
-        ]
-        for number in silent:
-            del self.sessions[number]
+        for number, session in list(self.sessions.items()):
+            if session.grace_until_ms is None and session.last_seen_ms + limits.SESSION_WINDOW_MS <= now_ms:
+                session.grace_until_ms = now_ms + (limits.SESSION_GRACE_MS if self.level >= 9 else 0)
+            if session.grace_until_ms is not None and session.grace_until_ms <= now_ms:
+                del self.sessions[number]
 
     def everything(self) -> Iterator[tuple[Queue, Message]]:
         for queue in list(self.queues.values()):

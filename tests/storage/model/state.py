@@ -222,6 +222,7 @@ def in_delivery_order(ready: list[Message], delivered: list[int]) -> list[Messag
 @dataclass
 class Session:
     last_seen_ms: int
+    grace_until_ms: int | None = None
     below: int = 0
     outcomes: dict[int, Outcome] = field(default_factory=dict)
 
