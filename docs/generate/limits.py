@@ -1,13 +1,16 @@
 """limits.md: the limits that users meet, with the values of the constants that enforce them."""
 
 from docs.generate.markup import duration, prose, size, table
+from trimaran.api.admin.shards.formats import SHARDS_MAX
 from trimaran.api.aws.sns import checks as sns
 from trimaran.api.aws.sqs import batches as sqs_batches
 from trimaran.api.aws.sqs import message_format as sqs
 from trimaran.api.http.connection import HEAD_BYTES_MAX
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX
 from trimaran.api.native import message_format, publish
-from trimaran.cluster.raft.membership import MEMBERS_MAX
+from trimaran.api.stream import frames
+from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX
+from trimaran.cluster.shards import tasks as shard_tasks
 from trimaran.node.config import Config
 from trimaran.storage import limits
 from trimaran.storage.settings import LIMITS
@@ -22,6 +25,13 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Access keys": limits.ACCESS_KEYS_MAX,
         "Name patterns of an access key": limits.ACCESS_PATTERNS_MAX,
         "Quotas": limits.QUOTAS_MAX,
+    },
+    "Shards": {
+        "Shards": SHARDS_MAX,
+        "Nodes that vote in shard 0; further ones only follow it": VOTERS_MAX,
+        "Splits and assignments in the shard map": shard_tasks.STEPS_MAX,
+        "Total size of their patterns": size(shard_tasks.PATTERN_BYTES_MAX),
+        "Size of a plan, which allows several thousand patterns": size(REQUEST_BODY_BYTES_MAX),
     },
     "Messages": {
         "Body (`body_bytes_max` can lower it)": size(LIMITS["body_bytes_max"][1]),
@@ -47,6 +57,15 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Steps in a transaction": limits.TRANSACTION_STEPS_MAX,
         "Messages that a transaction settles and sends": limits.TRANSACTION_MESSAGES_MAX,
         "Total size of the notes in a transaction": size(limits.TRANSACTION_NOTE_BYTES_MAX),
+    },
+    "Streams": {
+        "WebSocket message from a client": size(frames.MESSAGE_BYTES_MAX),
+        "Frames in a WebSocket message": frames.FRAMES_MAX,
+        "Requests in flight on a stream": frames.REQUESTS_MAX,
+        "Subscriptions on a stream": frames.SUBSCRIPTIONS_MAX,
+        "Credit of a subscription": frames.CREDIT_MAX,
+        "`silence_ms`": f"{duration(frames.SILENCE_MS_MIN)} to {duration(frames.SILENCE_MS_MAX)}",
+        "`return_after_ms`": duration(frames.RETURN_AFTER_MS_MAX),
     },
     "Idempotency keys": {
         "Time for which a key is remembered": duration(limits.KEY_WINDOW_MS),
