@@ -74,7 +74,7 @@ class TrimaranBackend(BaseTaskBackend):
         self.app.register(task)
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
-        """Enqueue a task, and return its `TaskResult` once a majority of the nodes has it on disk."""
+        """Enqueue a task, and return its `TaskResult` once a majority of the replicas has it on disk."""
         self.validate_task(task)
         facts = {"priority": task.priority, "queue_name": task.queue_name, "enqueued_at": datetime.now(UTC).isoformat()}
         options = Options(priority=self.app.priorities.level(task.priority))

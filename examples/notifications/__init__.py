@@ -2,8 +2,8 @@
 
     browser → app → queue "notifications" → worker → outbox
 
-The app responds as soon as a majority of the nodes has the notification on disk. Workers receive a batch, write it to
-the outbox in one transaction, and only then ack it. If a worker dies, its unacked messages are redelivered, and the
+The app responds as soon as a majority of the replicas has the notification on disk. Workers receive a batch, write it
+to the outbox in one transaction, and only then ack it. If a worker dies, its unacked messages are redelivered, and the
 outbox deduplicates them by id.
 
     trimaran local

@@ -69,7 +69,7 @@ def send(
 ) -> int:
     """Send a message, or a file of them. The options apply to every message.
 
-    When it returns, the messages are on the disks of a majority of the nodes.
+    When it returns, the messages are on the disks of a majority of the replicas.
 
     ```
     trimaran send orders "one sloop, two oars"

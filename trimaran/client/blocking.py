@@ -137,7 +137,7 @@ class Queue(Aliased, Generic[T]):
         return self
 
     def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
-        """Send a message, and return its id once a majority of the nodes has it on disk."""
+        """Send a message, and return its id once a majority of the replicas has it on disk."""
         core, direct = self.core, self._client._direct
         if not direct.acquire():  # Concurrent sends are batched on the background loop.
             return LOOP.run(core.send(body, idempotency_key=idempotency_key, **options))

@@ -72,7 +72,7 @@ class AsyncQueue(BaseQueue[T], Aliased):
         return self
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
-        """Send a message, and return its id once a majority of the nodes has it on disk.
+        """Send a message, and return its id once a majority of the replicas has it on disk.
 
         Concurrent sends without an `idempotency_key` are batched into shared requests.
 

@@ -83,7 +83,7 @@ class Task(Aliased, Generic[P, R, T]):
         return TaskWithOptions(self, options)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
-        """Enqueue a call, and return its job once a majority of the nodes has it on disk.
+        """Enqueue a call, and return its job once a majority of the replicas has it on disk.
 
         The queue is created if it does not exist.
 

@@ -44,7 +44,7 @@ class Workflow:
         return Workflow(self._app, [self, step], is_group=False)
 
     def enqueue(self) -> WorkflowJob:
-        """Enqueue the workflow, and return its handle once a majority of the nodes has it on disk.
+        """Enqueue the workflow, and return its handle once a majority of the replicas has it on disk.
 
         Raises:
             TypeError: An argument of some step cannot be sent, or the first step needs a previous result.
