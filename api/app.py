@@ -17,6 +17,7 @@ from trimaran.api.access.authentication import authentication_middleware
 from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.admin import health
 from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.aws import endpoint
@@ -32,7 +33,6 @@ from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS, HttpSettings
 from trimaran.api.http.server import GuardedRunner, GuardedServer
 from trimaran.api.native.shortcuts import shortcut_for
-from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.document import DESCRIPTION, document
 from trimaran.api.overview.flow import HISTORY
 from trimaran.api.overview.flow_history import FlowHistory

@@ -119,13 +119,19 @@ def test_access_control_does_not_import_the_apis() -> None:
     assert not [name for name in known if name.startswith(("trimaran.api.aws", "trimaran.api.native"))]
 
 
+@pytest.mark.parametrize("step", [r"grant\.missing\(", r"grant\.excess\(", r"Keyed\([^)]", r"\.withhold_if_revoked\("])
+def test_only_the_submitter_authorizes_and_applies_idempotency(step: str) -> None:
+    homes = {str(path.relative_to(ROOT)) for path in (ROOT / "api").rglob("*.py") if re.search(step, path.read_text())}
+    assert homes == {"api/access/submitter.py"}
+
+
 def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
     assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api", "node"}
 
 
 def test_client_does_not_import_the_server() -> None:
     floors = {f"trimaran.{layer}" for layer in LAYERS}
-    sources = [path for folder in ("client", "tasks") for path in (ROOT / "trimaran" / folder).glob("*.py")]
+    sources = [path for folder in ("client", "tasks") for path in (ROOT / "trimaran" / folder).rglob("*.py")]
     found = {name for path in sources for name in imports(path)}
     assert not {".".join(name.split(".")[:2]) for name in found} & floors
 

@@ -17,7 +17,7 @@ from trimaran.cluster.audit import ChangeRecord, Detail
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.operations.entry import Keyed, Management, Operation
+from trimaran.storage.operations.entry import Management, Operation
 from trimaran.storage.operations.refusals import Refused
 
 FLUSH_INTERVAL_S = 0.5
@@ -68,11 +68,10 @@ def add_details(request: web.Request, *details: Detail) -> None:
 
 async def with_details(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
     """Call `execute`, which submits `operation`, and record the values that it has changed."""
-    inner = operation.operation if isinstance(operation, Keyed) else operation
-    old = await read_old_values(request.app[AUDIT].client, inner)
+    old = await read_old_values(request.app[AUDIT].client, operation)
     reply = await execute()
     if not isinstance(reply.outcome, Refused):
-        add_details(request, *describe_change(inner, old, reply.outcome))
+        add_details(request, *describe_change(operation, old, reply.outcome))
     return reply
 
 

@@ -11,7 +11,6 @@ import binascii
 import hmac
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import TypeVar
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
@@ -24,18 +23,17 @@ from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import AUDITED_RIGHTS, NAMED_RESOURCES, NODE_LOCAL_RIGHTS, AccessKey, Grant, Need, Right
 from trimaran.api.access.sigv4 import SignatureError
+from trimaran.api.access.submitter import AccessErrors
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import ABANDONED
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS, read_bytes
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.entry import Operation
 
 SERVICE = "trimaran"
 """The service name in signatures of native API requests."""
 _CROSS_SITE_READ_RIGHTS = NODE_LOCAL_RIGHTS | {Right.LOOK}
 """Rights for which cross-site reads are allowed: another site may link to these responses, but cannot read them."""
-_O = TypeVar("_O", bound=Operation)
 GRANT = web.RequestKey("grant", Grant)
 
 
@@ -97,28 +95,6 @@ def _check_route(request: web.Request, right: Right) -> None:
                 raise forbidden(grant, need)
 
 
-def authorize(request: web.Request, operation: _O, *, local: bool = False) -> _O:
-    """Check the caller's rights and rate limits, and return the operation restricted to the caller's queues.
-
-    `local` means that this node's own replica will answer. Raises `Problem` if the operation is not allowed, and
-    `ClusterError` if the caller was authenticated with keys that may be out of date.
-    """
-    return authorize_grant(request[GRANT], operation, local=local)
-
-
-def authorize_grant(grant: Grant, operation: _O, *, local: bool = False) -> _O:
-    """Authorize an operation for the holder of `grant`, as `authorize` does for a request."""
-    if grant.error is not None and not local:
-        raise grant.error
-    need = grant.missing(operation)
-    if need is not None:
-        raise forbidden(grant, need)
-    excess = grant.excess(operation)
-    if excess is not None:
-        raise too_many(excess)
-    return grant.bound(operation)
-
-
 def no_key() -> Problem:
     """Return the problem for a stream that needs an access key and has none."""
     return _unauthorized(
@@ -156,6 +132,10 @@ def forbidden(grant: Grant, need: Need) -> Problem:
         f"{grant.key.id}, {roles} of {queues}, lacks the right to {right}{where}.",
         remedy="Use a key with this right. An admin can create one with `trimaran keys create`.",
     )
+
+
+ACCESS_PROBLEMS = AccessErrors(forbidden, too_many, revoked)
+"""The native API's errors for a `Submitter`."""
 
 
 async def identify(request: web.Request, right: Right) -> Grant:

@@ -319,6 +319,10 @@ class Grant(NamedTuple):
             return msgspec.structs.replace(operation, patterns=list(self.key.queues))
         return operation
 
+    def without_throttle(self) -> Grant:
+        """Return the grant for the later operations of a request that has been counted for rate quotas."""
+        return self._replace(throttle=None)
+
     def excess(self, operation: Operation) -> Excess | None:
         """Count an operation against the rate limits, or return the limit that it exceeds."""
         if self.throttle is None:

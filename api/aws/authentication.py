@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import cache, partial
 from typing import NamedTuple
 
 from aiohttp import web
@@ -15,13 +16,14 @@ from aiohttp import web
 from trimaran.api.access import sigv4
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_local
 from trimaran.api.access.key_cache import KEYS
+from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import Grant, Need
 from trimaran.api.access.sigv4 import Claim, SignatureError
+from trimaran.api.access.submitter import AccessErrors
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import DEFAULT_LOCATION
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.request import read_bytes
-from trimaran.storage.operations.entry import Operation
 
 
 class Sender(NamedTuple):
@@ -54,7 +56,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     key = await ring.find(claim.access_key_id, known)
     if key is None:
         await delay_failed_sign_in(request, known, claim.access_key_id, key)
-        raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
+        raise _invalid_token()
     reservation_of(request).claim(key.id)
     body = await read_bytes(request)
     service = claim.service if claim.service in services else services[0]
@@ -80,16 +82,19 @@ def check_unsigned_get(request: web.Request, sender: Sender, action: str) -> Non
         raise common("AccessDeniedException", message)
 
 
-def admitted(grant: Grant, operation: Operation, service: str, action: str) -> Operation:
-    """Check the sender's rights and request quota, and restrict the operation to its queues. Raises `AwsError`."""
-    need = grant.missing(operation)
-    if need is not None:
-        raise denied(grant, need, service, action)
-    excess = grant.excess(operation)
-    if excess is not None:
-        message = f"Rate exceeded. {excess.detail}"
-        raise sqs("RequestThrottled", message) if service == "sqs" else sns("ThrottledException", message)
-    return grant.bound(operation)
+@cache
+def access_errors(service: str, action: str) -> AccessErrors:
+    """Return the errors for a `Submitter` that serves this action."""
+    return AccessErrors(partial(denied, service=service, action=action), partial(_throttled, service), _invalid_token)
+
+
+def _throttled(service: str, excess: Excess) -> AwsError:
+    message = f"Rate exceeded. {excess.detail}"
+    return sqs("RequestThrottled", message) if service == "sqs" else sns("ThrottledException", message)
+
+
+def _invalid_token() -> AwsError:
+    return common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
 
 
 def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import hashlib
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -11,11 +12,12 @@ from trimaran.api.aws.names import DEFAULT_LOCATION, Location, no_such_queue
 from trimaran.api.aws.protocols import SQS
 from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.http.problem import quota_detail, upgrade_detail
+from trimaran.cluster.client.old_idempotency_keys import Digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Operation, OutcomeT
 from trimaran.storage.operations.refusals import Refused
 
 
@@ -28,13 +30,30 @@ class IdempotencyKey(NamedTuple):
     name: str
     fingerprint: bytes = b""
 
+    @property
+    def is_optional(self) -> bool:
+        """True, because AWS has no error for a key that cannot be stored."""
+        return True
+
+    def digests(self, operation: Operation, owner: str) -> Digests:
+        """Return the name under which the outcome is stored for the access key `owner`, and the fingerprint."""
+        return _hash(owner + self.name), self.fingerprint or bytes(16)
+
+    def format_2_digests(self) -> Digests:
+        """Return the digests of the release with store format 2, whose names did not include the access key."""
+        return _hash(self.name), self.fingerprint or bytes(16)
+
+
+def _hash(name: str) -> bytes:
+    return hashlib.blake2b(name.encode(), digest_size=16, person=b"sqs").digest()
+
 
 class Submit(Protocol):
     """A function that submits an operation to the cluster. Raises `ClusterError`."""
 
-    async def __call__(
+    def __call__(
         self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
-    ) -> Reply[OutcomeT | Refused]:
+    ) -> Awaitable[Reply[OutcomeT | Refused]]:
         """Submit the operation."""
         ...
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable
 from functools import partial
 from typing import Any
 
@@ -20,13 +20,14 @@ import structlog
 from aiohttp import web
 
 from trimaran.api.access import sigv4
-from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by, with_details
+from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant, Right
 from trimaran.api.access.sigv4 import SignatureError
+from trimaran.api.access.submitter import Submitter
 from trimaran.api.aws import protocols, query
-from trimaran.api.aws.authentication import admitted, authenticate, check_unsigned_get
+from trimaran.api.aws.authentication import access_errors, authenticate, check_unsigned_get
 from trimaran.api.aws.calls import Call, IdempotencyKey, Submit
 from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
@@ -38,19 +39,15 @@ from trimaran.api.aws.sns.signing import CERTIFICATE_PATH
 from trimaran.api.aws.sqs import actions as sqs
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, check_capacity, reservation_of, reserve_for_reply
+from trimaran.api.http.memory_budget import check_capacity, reservation_of
 from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS
-from trimaran.api.native.submit import CLIENT, with_stable_token
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.old_idempotency_keys import choose_digests
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.operations import refusals
-from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.refusals import Refused
 
 FORM = "application/x-www-form-urlencoded"
 ACTION = web.RequestKey("action", str)
@@ -219,7 +216,7 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
     pauses = not request.app[SETTINGS].sqs_without_pauses
     submit = _submit(request, grant, service, action)
-    unmetered = submit if grant.throttle is None else _submit(request, grant._replace(throttle=None), service, action)
+    unmetered = submit if grant.throttle is None else _submit(request, grant.without_throttle(), service, action)
     return Call(
         submit,
         unmetered,
@@ -231,11 +228,6 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
         pauses,
         location_of(signature),
     )
-
-
-def _hash_key(name: str) -> bytes:
-    """Compute the idempotency key under which the cluster stores the outcome of the request `name`."""
-    return hashlib.blake2b(name.encode(), digest_size=16, person=b"sqs").digest()
 
 
 def _digest(request: web.Request, body: bytes) -> bytes:
@@ -253,62 +245,22 @@ def _header(request: web.Request, name: str) -> str | None:
 
 
 def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Submit:
-    """Build the function that authorizes and submits this request's operations."""
-    app = request.app
-    client, drain, timeout_ms = app[CLIENT], app[DRAIN], app[SETTINGS].request_timeout_ms
+    """Build the function that submits this request's operations."""
+    app, reservation = request.app, reservation_of(request)
+    submitter = Submitter(app, grant, access_errors(service, action))
 
-    async def submit(
+    def submit(
         operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None
-    ) -> Reply[Any]:
-        if (target := changed_by(operation)) is not None:
-            request[CHANGE] = Change(grant.owner, app[KEYS].note_of(grant.owner), f"{service.upper()} {action}", target)
-        operation = admitted(grant, operation, service, action)
+    ) -> Awaitable[Reply[Any]]:
         if isinstance(operation, Receive):
-            check_capacity(reservation_of(request))
-        if target is None:
-            reply = await execute(operation, block, idempotency_key)
-        else:
-            reply = await with_details(request, operation, lambda: execute(operation, block, idempotency_key))
-        if await app[KEYS].withhold_if_revoked(grant, operation, reply.outcome):
-            raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
-        if len(reply.block) > UNCOUNTED_BYTES:
-            reserve_for_reply(reservation_of(request), reply, client, operation if idempotency_key is None else None)
-        return reply
-
-    async def execute(operation: Operation, block: bytes, idempotency_key: IdempotencyKey | None) -> Reply:
-        if idempotency_key is not None:
-            reply = await submit_idempotent(operation, block, idempotency_key)
-            if not isinstance(reply.outcome, Refused) or reply.outcome.code not in _KEY_NOT_STORED:
-                return reply
-        if isinstance(operation, Receive):
-            return await receive(operation, lambda each: each)
-        return await client.submit(operation, block, timeout_ms=timeout_ms)
-
-    async def submit_idempotent(operation: Operation, block: bytes, idempotency_key: IdempotencyKey) -> Reply:
-        key, fingerprint = _hash_key(grant.owner + idempotency_key.name), idempotency_key.fingerprint or bytes(16)
-        operation = with_stable_token(operation, key)
-        if client.has_old_idempotency_keys:
-            key, _ = await choose_digests(
-                client, (key, fingerprint), (_hash_key(idempotency_key.name), fingerprint), timeout_ms
-            )
-
-        def with_key(each: Operation) -> Keyed:
-            return Keyed(key, fingerprint, each, grant.owner)  # type: ignore[arg-type]
-
-        if isinstance(operation, Receive):
-            return await receive(operation, with_key)
-        return await client.submit(with_key(operation), block, timeout_ms=timeout_ms)
-
-    async def receive(operation: Receive, with_key: Callable[[Receive], Operation]) -> Reply:
-        return await drain.poll(operation, lambda each: client.submit(with_key(each), timeout_ms=timeout_ms))
+            check_capacity(reservation)
+            return app[DRAIN].poll(operation, lambda each: submitter.submit(reservation, each, b"", idempotency_key))
+        if (target := changed_by(operation)) is None:
+            return submitter.submit(reservation, operation, block, idempotency_key)
+        request[CHANGE] = Change(grant.owner, app[KEYS].note_of(grant.owner), f"{service.upper()} {action}", target)
+        return submitter.submit(reservation, operation, block, idempotency_key, audited=request)
 
     return submit
-
-
-_KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
-"""Refusals after which a call is submitted without its idempotency key: too many keys are stored, or the client used
-one key for two different calls.
-"""
 
 
 async def call_aws(request: web.Request) -> web.StreamResponse:

@@ -7,10 +7,10 @@ from urllib.parse import quote
 import msgspec
 from aiohttp import web
 
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
-from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.problems import problem_out
 from trimaran.cluster.client.problems import BEHIND_ENTRIES, sort_by_severity
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status

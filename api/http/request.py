@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import importlib
 import json
 import re
@@ -342,41 +341,6 @@ def check_idempotency_key(key: str, field: str) -> None:
     """Raise `Problem` unless `key` is a valid idempotency key."""
     if not _IDEMPOTENCY_KEY.fullmatch(key):
         raise invalid(field, "1 to 255 visible ASCII characters are needed", "Send a UUID.", 255)
-
-
-class KeyScope:
-    """The parts of a request head to which an Idempotency-Key is bound."""
-
-    __slots__ = ("_event", "_target")
-
-    def __init__(self, request: web.Request) -> None:
-        self._target = f"{request.method} {request.path}\n".encode()
-        event = [f"{name.lower()}: {value}\n" for name, value in request.headers.items() if name[:3].lower() == "ce-"]
-        self._event = "".join(sorted(event)).encode(errors="surrogateescape")
-
-    @classmethod
-    def of_post(cls, path: str) -> KeyScope:
-        """Return the scope of a POST to `path` without CloudEvents headers."""
-        scope = cls.__new__(cls)
-        scope._target, scope._event = f"POST {path}\n".encode(), b""
-        return scope
-
-    def name(self, key: str, owner: str) -> bytes:
-        """Hash the key together with the method, the path and `owner`, the access key."""
-        return hashlib.blake2b(owner.encode() + self._target + key.encode(), digest_size=16).digest()
-
-    def fingerprint(self, body: bytes) -> bytes:
-        """Hash the whole request."""
-        whole = hashlib.blake2b(self._target + self._event, digest_size=16)
-        whole.update(body)
-        return whole.digest()
-
-
-async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes, bytes]:
-    """Return the name and the fingerprint of a request with this Idempotency-Key. See `KeyScope`."""
-    scope, body = KeyScope(request), await read_bytes(request)
-    whole = await asyncio.to_thread(scope.fingerprint, body) if len(body) > INLINE_BYTES else scope.fingerprint(body)
-    return scope.name(key, owner), whole
 
 
 def wants_msgpack(request: web.Request) -> bool:

@@ -11,9 +11,10 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import SETTINGS, respond
-from trimaran.api.native.submit import CLIENT, router_of
+from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError

@@ -14,11 +14,11 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import add_details
 from trimaran.api.access.rights import Right
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
-from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.router import ShardRouter

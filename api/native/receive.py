@@ -10,23 +10,21 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Right
+from trimaran.api.access.submitter import Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN, Drain
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Id, Time, describe, text
+from trimaran.api.http.idempotency import RequestKey, read_request_key
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import (
-    KeyScope,
     RequestBody,
-    idempotency_key,
     media_type,
     queue_name,
     read,
-    read_bytes,
     respond,
     wants_msgpack,
 )
@@ -36,7 +34,7 @@ from trimaran.api.native.message_format import MessageOut, decode_message, unquo
 from trimaran.api.native.message_options import check_text, options_out
 from trimaran.api.native.receipts import Lease, new_token, receipt_prefix
 from trimaran.api.native.settle import AckIn, ResultOut, ResultsOut, ack
-from trimaran.api.native.submit import RequestKey, Submitter
+from trimaran.api.native.submit import submit_with, submitter_of
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
@@ -109,9 +107,8 @@ class ReceivedOut(TypedDict):
 async def receive_messages(request: web.Request) -> web.Response:
     """Receive and lease messages, and optionally ack earlier ones."""
     name, params = queue_name(request), await read(request, ReceiveIn)
-    operation, key = receive_of(name, params, media_type(request)), idempotency_key(request)
-    keyed = None if key is None else (KeyScope(request), key, await read_bytes(request))
-    submitter, drain = Submitter(request.app, request[GRANT]), request.config_dict[DRAIN]
+    operation, keyed = receive_of(name, params, media_type(request)), await read_request_key(request)
+    submitter, drain = submitter_of(request), request.config_dict[DRAIN]
     raw = wants_msgpack(request)
     return respond(request, await receive(submitter, keyed, drain, operation, params, reservation_of(request), raw=raw))
 
@@ -152,7 +149,7 @@ async def receive(
         (outcome, block), acked = await _poll_and_ack(submitter, keyed, drain, operation, params.ack, reservation)
         about["ack_results"] = acked.results
     else:
-        outcome, block = await drain.poll(operation, partial(submitter.submit, reservation, keyed))
+        outcome, block = await drain.poll(operation, partial(submit_with, submitter, reservation, keyed))
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
     if params.body_json and not raw:
         await unquote_json(messages)
@@ -176,17 +173,17 @@ async def _poll_and_ack(
     """Submit a receive and its acks together, so that they share a log entry."""
     later = submitter.already_counted()
     # The acks are remembered under a key of their own, bound to the receipts alone: a retry may change its wait.
-    ack_key = None if keyed is None else (keyed[0], f"{keyed[1]}\nack", msgspec.msgpack.encode(receipts))
-    submit_ack = partial(later.submit, reservation, ack_key)
+    ack_key = None if keyed is None else keyed.scope.request_key(f"{keyed.key}\nack", msgspec.msgpack.encode(receipts))
+    submit_ack = partial(submit_with, later, reservation, ack_key)
     acking = asyncio.create_task(ack(submit_ack, operation.queue, AckIn(receipts), later.client))
     acking.add_done_callback(lambda task: task.cancelled() or task.exception())
     reply = None
     try:
-        reply = await drain.poll(operation, partial(submitter.submit, reservation, keyed))
+        reply = await drain.poll(operation, partial(submit_with, submitter, reservation, keyed))
         acked = await acking
         if not reply.outcome.deliveries and operation.wait_ms < ACK_APPLIED_MS:
             # The leader may have looked before it applied the acks, which can make messages available.
-            reply = await later.submit(reservation, keyed, msgspec.structs.replace(operation, wait_ms=0))
+            reply = await submit_with(later, reservation, keyed, msgspec.structs.replace(operation, wait_ms=0))
     except BaseException as error:
         if reply is not None and keyed is None:
             later.client.release_messages(operation, reply.outcome)

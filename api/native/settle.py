@@ -11,6 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody, idempotency_key, queue_name, read, respond
@@ -24,7 +25,7 @@ from trimaran.api.native.receipts import (
     read_receipts,
     stale_pairs,
 )
-from trimaran.api.native.submit import CLIENT, Submit, submit
+from trimaran.api.native.submit import Submit, submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError

@@ -13,12 +13,14 @@ from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import route_of
-from trimaran.api.http.request import JSON, MSGPACK, KeyScope, media_type, parse, queue_name, response_type
+from trimaran.api.http.request import JSON, MSGPACK, media_type, parse, queue_name, response_type
 from trimaran.api.native import receive, send, settle
-from trimaran.api.native.submit import CLIENT, Submit, Submitter
+from trimaran.api.native.submit import Submit, submit_with, submitter_of
 from trimaran.api.native.tracing import TRACEPARENT
 
 _NO_HEADERS = CIMultiDictProxy(CIMultiDict[str]())
@@ -36,7 +38,7 @@ class _Shortcut:
         self._queue, self._form, self._submitter = (
             queue_name(request),
             media_type(request),
-            Submitter(request.app, request[GRANT]),
+            submitter_of(request),
         )
         self._client, self._drain, self._scope = request.app[CLIENT], request.app[DRAIN], KeyScope(request)
         self._access_index, self.account = request[GRANT].access_index, request[GRANT].owner
@@ -45,7 +47,7 @@ class _Shortcut:
         return self._client.access_index() == self._access_index
 
     def _submit(self, key: str, body: bytes, reservation: Reservation) -> Submit:
-        return partial(self._submitter.submit, reservation, (self._scope, key, body) if key else None)
+        return partial(submit_with, self._submitter, reservation, self._scope.request_key(key, body) if key else None)
 
 
 class _Send(_Shortcut):
@@ -60,7 +62,7 @@ class _Receive(_Shortcut):
     def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._queue, params, self._form)
-        keyed, raw = (self._scope, key, body) if key else None, self.media_type == MSGPACK
+        keyed, raw = self._scope.request_key(key, body) if key else None, self.media_type == MSGPACK
         return receive.receive(self._submitter, keyed, self._drain, operation, params, reservation, raw=raw)
 
 

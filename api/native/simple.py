@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Id, Time
 from trimaran.api.http.problem import Problem
@@ -26,7 +27,7 @@ from trimaran.api.native.message_format import decode_message
 from trimaran.api.native.receipts import new_token, read_receipts
 from trimaran.api.native.receive import delivered
 from trimaran.api.native.settle import settle
-from trimaran.api.native.submit import CLIENT, submit
+from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in

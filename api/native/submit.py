@@ -1,48 +1,32 @@
-"""The native API's only path to the cluster. It checks permissions, and turns refusals into HTTP problems."""
+"""Submits the native API's operations through the `Submitter`, with problems as its errors."""
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.audit import CHANGE, with_details
-from trimaran.api.access.authentication import GRANT, authorize, authorize_grant, revoked
-from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import Grant
+from trimaran.api.access.audit import CHANGE
+from trimaran.api.access.authentication import ACCESS_PROBLEMS, GRANT
+from trimaran.api.access.submitter import CLIENT, Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reservation_of, reserve_for_reply
+from trimaran.api.http.idempotency import RequestKey, read_request_key
+from trimaran.api.http.memory_budget import Reservation, reservation_of, reserve_for_reply
 from trimaran.api.http.problem import Problem, refused
-from trimaran.api.http.request import (
-    APPLIED_INDEX,
-    SETTINGS,
-    STALENESS_MS,
-    KeyScope,
-    choice,
-    idempotency,
-    idempotency_key,
-)
-from trimaran.cluster.client.client import ClusterClient
-from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
+from trimaran.api.http.request import APPLIED_INDEX, SETTINGS, STALENESS_MS, choice
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import LocalReadResponse
-from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT, is_query
-from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.entry import Operation, OutcomeT, is_query
 from trimaran.storage.operations.refusals import Refused
 
-CLIENT = web.AppKey("client", ClusterClient)
 ENVELOPE_BYTES = 1024
 """Bytes reserved for the parts of an operation other than its block: names, digests and headers."""
-RequestKey = tuple[KeyScope, str, bytes]
-"""A request's Idempotency-Key: its scope, the key, and the request body."""
+_O = TypeVar("_O", bound=Operation)
 
 
 class Submit(Protocol):
@@ -60,67 +44,29 @@ class Submit(Protocol):
         """Submit an operation to the cluster."""
 
 
-class Submitter:
-    """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
+def submitter_of(request: web.Request) -> Submitter:
+    """Return the submitter for the client of an authenticated request."""
+    return Submitter(request.app, request[GRANT], ACCESS_PROBLEMS)
 
-    __slots__ = ("_app", "_grant", "_keys", "_timeout_ms", "client")
 
-    def __init__(self, app: web.Application, grant: Grant) -> None:
-        self._app, self._grant = app, grant
-        self.client, self._keys, self._timeout_ms = app[CLIENT], app[KEYS], app[SETTINGS].request_timeout_ms
-
-    def already_counted(self) -> Submitter:
-        """Return a submitter for further operations of a request that has been counted for rate quotas."""
-        return self if self._grant.throttle is None else Submitter(self._app, _counted(self._grant))
-
-    def submit(
-        self,
-        reservation: Reservation,
-        keyed: RequestKey | None,
-        operation: Returns[OutcomeT],
-        block: bytes = b"",
-        *,
-        piece: int = 0,
-        is_counted: bool = False,
-        as_problem: Callable[[Refused], Problem] = refused,
-    ) -> Awaitable[Reply[OutcomeT]]:
-        """Like `submit`, for any request from this client. `keyed` is None without an Idempotency-Key."""
-        operation = authorize_grant(_counted(self._grant) if is_counted else self._grant, operation)
-        old = None
-        if keyed is not None:
-            (scope, key, body), owner = keyed, self._grant.owner
-            fingerprint = scope.fingerprint(body)
-            operation = _keyed(operation, scope.name(_key_of(key, piece), owner), fingerprint, owner)
-            if self.client.has_old_idempotency_keys and not piece:
-                old = scope.name(key, ""), fingerprint
-        return self.execute(reservation, operation, block, as_problem, old)
-
-    async def execute(
-        self,
-        reservation: Reservation,
-        operation: Returns[OutcomeT],
-        block: bytes,
-        as_problem: Callable[[Refused], Problem],
-        old: Digests | None = None,
-    ) -> Reply[OutcomeT]:
-        """Submit an operation that has passed the permission checks. Raises the same errors as `submit`.
-
-        `old` has the digests that its Idempotency-Key had before a store migration, while such records may exist.
-        """
-        if old is not None and isinstance(operation, Keyed):
-            new = operation.key, operation.fingerprint
-            name, fingerprint = await choose_digests(self.client, new, old, self._timeout_ms)
-            operation = msgspec.structs.replace(operation, key=name, fingerprint=fingerprint)
-        if self._grant.key is not None:  # later requests on a connection may skip authentication
-            self._keys.uses.note(self._grant.key.id)
-        reply = await self.client.submit(operation, block, timeout_ms=self._timeout_ms)
-        if type(reply.outcome) is Refused:
-            raise as_problem(reply.outcome)
-        if self._grant.key is not None and await self._keys.withhold_if_revoked(self._grant, operation, reply.outcome):
-            raise revoked()
-        if len(reply.block) > UNCOUNTED_BYTES:
-            reserve_for_reply(reservation, reply, self.client, operation)
-        return reply  # type: ignore[return-value]  # not a refusal: see above
+def submit_with(
+    submitter: Submitter,
+    reservation: Reservation,
+    key: RequestKey | None,
+    operation: Returns[OutcomeT],
+    block: bytes = b"",
+    *,
+    piece: int = 0,
+    is_counted: bool = False,
+    as_problem: Callable[[Refused], Problem] = refused,
+    audited: web.Request | None = None,
+) -> Awaitable[Reply[OutcomeT]]:
+    """Like `submit`, but needs no `web.Request`. The hot path and streams have none."""
+    if is_counted:
+        submitter = submitter.already_counted()
+    if piece and key is not None:
+        key = msgspec.structs.replace(key, piece=piece)
+    return submitter.submit(reservation, operation, block, key, as_problem, audited)  # type: ignore[return-value]
 
 
 async def submit(
@@ -140,56 +86,21 @@ async def submit(
     is_counted: whether an earlier operation of the request has been counted for rate quotas.
     as_problem: converts a refusal to a problem.
     """
-    if is_counted:
-        request[GRANT] = _counted(request[GRANT])
-    operation = authorize(request, operation)
-    key = idempotency_key(request) if keyed and not is_query(operation) else None
-    old = None
-    if key is not None:
-        owner = request[GRANT].owner
-        if isinstance(operation, CreateAccessKey):  # the request for the first key may be retried using that very key
-            owner = ""
-        key_digest, fingerprint = await idempotency(request, _key_of(key, piece), owner)
-        operation = _keyed(operation, key_digest, fingerprint, owner)
-        if request.config_dict[CLIENT].has_old_idempotency_keys and not piece:
-            old = KeyScope(request).name(key, ""), fingerprint
+    is_command = not is_query(operation)
+    key = await read_request_key(request) if keyed and is_command else None
     if len(block) > INLINE_BYTES:
         await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
-    if CHANGE in request and not is_query(operation):
-        submitter = Submitter(request.app, request[GRANT])
-        execute = partial(submitter.execute, reservation_of(request), operation, block, as_problem, old)
-        return await with_details(request, operation, execute)
-    return await Submitter(request.app, request[GRANT]).execute(
-        reservation_of(request), operation, block, as_problem, old
+    return await submit_with(
+        submitter_of(request),
+        reservation_of(request),
+        key,
+        operation,
+        block,
+        piece=piece,
+        is_counted=is_counted,
+        as_problem=as_problem,
+        audited=request if is_command and CHANGE in request else None,
     )
-
-
-def _counted(grant: Grant) -> Grant:
-    """Return the grant for a request's later operations. The request has already been counted for rate quotas."""
-    return grant._replace(throttle=None)
-
-
-def _key_of(key: str, piece: int) -> str:
-    return f"{key}\n{piece}" if piece else key
-
-
-def _keyed(operation: Operation, key_digest: bytes, fingerprint: bytes, owner: str) -> Keyed:
-    if isinstance(operation, Receive):  # a client that is shutting down retries without a wait, to collect its leases
-        fingerprint = _receive_fingerprint(operation)
-    return Keyed(key_digest, fingerprint, with_stable_token(operation, key_digest), owner)  # type: ignore[arg-type]
-
-
-def _receive_fingerprint(receive: Receive) -> bytes:
-    """Digest a receive without its wait, its token, and the limits that older releases lack.
-
-    A retry may reach a node of another release, so these bytes never change: they are the encoding of `Receive` at
-    level 7. Append a later field only where it differs from its default.
-    """
-    fields = (
-        *(5, receive.queue, receive.messages_max, receive.lease_ms, 0, 0, receive.consumer),
-        *(receive.filter, receive.filter_on, receive.filter_index, receive.owner, receive.others),
-    )
-    return hashlib.blake2b(msgspec.msgpack.encode(fields), digest_size=16).digest()
 
 
 async def query(
@@ -220,11 +131,16 @@ def router_of(request: web.Request) -> ShardRouter:
     return client
 
 
+def authorize_local_read(request: web.Request, operation: _O) -> _O:
+    """Authorize a query that this node's replica will answer, and return it restricted. Raises `Problem`."""
+    return submitter_of(request).authorize(operation, local=True)
+
+
 async def read_local(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
     """Run a query on this node's replica, which may be stale. Raises `Problem` and `ClusterError`."""
-    return await continue_local_read(request, authorize(request, operation, local=True), timeout_ms)
+    return await continue_local_read(request, authorize_local_read(request, operation), timeout_ms)
 
 
 async def continue_local_read(
@@ -236,11 +152,3 @@ async def continue_local_read(
     """
     app = request.config_dict
     return await app[CLIENT].read_local(operation, timeout_ms=timeout_ms or app[SETTINGS].request_timeout_ms)
-
-
-def with_stable_token(operation: Operation, key: bytes) -> Operation:
-    """Derive a receive's lease token from its Idempotency-Key, so that a retry gets the same lease."""
-    if not isinstance(operation, Receive):
-        return operation
-    digest = hashlib.blake2b(key, digest_size=8, person=b"lease-token").digest()
-    return msgspec.structs.replace(operation, token=int.from_bytes(digest) >> 1 | 1)

@@ -19,10 +19,10 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.backups import backup_problems, read_backup_status
 from trimaran.api.overview.batches import in_batches

@@ -13,8 +13,7 @@ from typing import Generic, TypeVar
 
 from aiohttp import web
 
-from trimaran.api.access.authentication import authorize
-from trimaran.api.native.submit import continue_local_read
+from trimaran.api.native.submit import authorize_local_read, continue_local_read
 from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -195,4 +194,4 @@ TABLES = web.AppKey("queue_tables", QueueTables)
 
 async def visible_queues(request: web.Request) -> Queues:
     """Return all queues that the request's key may see, in order of name. Raises `Problem` and `ClusterError`."""
-    return await request.config_dict[TABLES].read(request, tuple(authorize(request, ListQueues(), local=True).patterns))
+    return await request.config_dict[TABLES].read(request, tuple(authorize_local_read(request, ListQueues()).patterns))

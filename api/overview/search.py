@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT, authorize
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
@@ -20,7 +20,7 @@ from trimaran.api.http.request import MESSAGE_ID_MAX, check_queue, integer, resp
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
-from trimaran.api.native.submit import continue_local_read
+from trimaran.api.native.submit import authorize_local_read, continue_local_read
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import Queues, read_local, visible_queues
@@ -80,7 +80,7 @@ def _message_out(found: FoundMessage) -> FoundMessageOut:
 
 async def _search_content(request: web.Request, queue: str, text: str, after: int) -> SearchOut:
     check_queue(queue, "queue")
-    wanted = authorize(request, SearchContent(queue, text, after), local=True)
+    wanted = authorize_local_read(request, SearchContent(queue, text, after))
     out = SearchOut([], [], [], [])
     for _ in range(QUERIES_MAX):
         page = (await continue_local_read(request, wanted)).outcome

@@ -19,7 +19,7 @@ from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import JSON, check_queue, parse
 from trimaran.api.native import send, settle
 from trimaran.api.native.message_options import has_options
-from trimaran.api.native.submit import Submit
+from trimaran.api.native.submit import Submit, submit_with
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
@@ -71,7 +71,7 @@ class Batch(ABC):
             if not items or caller.grant.throttle is not None:  # a quota counts each frame
                 self._run_alone([part for part, _ in combined])
                 return
-            submit = partial(caller.submitter.submit, caller.reservation, None)
+            submit = partial(submit_with, caller.submitter, caller.reservation, None)
             results = await caller.traced(kind.route, self._execute(submit, items))
         except Exception as error:
             if isinstance(error, Problem) and error.status != 401:

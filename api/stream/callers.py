@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from aiohttp import web
 
-from trimaran.api.access.authentication import no_key, revoked
+from trimaran.api.access.authentication import ACCESS_PROBLEMS, no_key, revoked
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
+from trimaran.api.access.submitter import CLIENT, Submitter
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem, to_problem
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.native.submit import CLIENT, Submitter
 from trimaran.api.stream.websocket import CloseCode
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class Caller:
     ) -> None:
         """`reservation` is empty, and names the caller's account. `start` runs a task: see `Streams.start`."""
         self.app, self.client, self.meter, self.start = app, app[CLIENT], app[METER], start
-        self.grant, self.submitter, self.reservation = grant, Submitter(app, grant), reservation
+        self.grant, self.submitter, self.reservation = grant, Submitter(app, grant, ACCESS_PROBLEMS), reservation
         self.tracer: Tracer | None = None
         self.streams: set[Channel] = set()
         self.pools: dict[object, Pool] = {}
@@ -73,7 +73,7 @@ class Caller:
             self.close_streams(problem())
             raise problem()
         self.grant = Grant(key, None, key_set.throttle, key_set.changed_index)
-        self.submitter = Submitter(self.app, self.grant)
+        self.submitter = Submitter(self.app, self.grant, ACCESS_PROBLEMS)
 
     def close_streams(self, problem: Problem) -> None:
         """Close all streams, because the caller is no longer authenticated."""

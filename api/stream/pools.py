@@ -29,6 +29,7 @@ from trimaran.api.http.problem import Problem, refused
 from trimaran.api.native.message_format import unquote_json
 from trimaran.api.native.receipts import new_token
 from trimaran.api.native.receive import delivered
+from trimaran.api.native.submit import submit_with
 from trimaran.api.stream.callers import Caller, retry_after_s
 from trimaran.api.stream.subscriptions import Subscription
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -182,7 +183,7 @@ class Pool:
         try:
             try:
                 if self._paused_checks >= PAUSED_CHECKS:
-                    lookup = caller.submitter.already_counted().submit(reservation, None, GetQueue(self.queue))
+                    lookup = submit_with(caller.submitter, reservation, None, GetQueue(self.queue), is_counted=True)
                     self.verify((await lookup).outcome)
             finally:
                 self._is_starting = False
@@ -223,7 +224,7 @@ class Pool:
             if not caller.is_current():
                 await caller.refresh()
             check_capacity(reservation)
-            outcome, block = await caller.traced(ROUTE, caller.submitter.submit(reservation, None, operation))
+            outcome, block = await caller.traced(ROUTE, submit_with(caller.submitter, reservation, None, operation))
         finally:
             self._requested -= self._waiting.pop(task, 0)
         if not outcome.deliveries:

@@ -7,16 +7,10 @@ from functools import partial
 from typing import Any
 
 from trimaran.api.http.decoder import INLINE_BYTES
-from trimaran.api.http.request import (
-    JSON,
-    KeyScope,
-    check_idempotency_key,
-    check_queue,
-    parse,
-    parse_large,
-    too_large,
-)
+from trimaran.api.http.idempotency import KeyScope
+from trimaran.api.http.request import JSON, check_idempotency_key, check_queue, parse, parse_large, too_large
 from trimaran.api.native import publish, send, settle
+from trimaran.api.native.submit import submit_with
 from trimaran.api.native.tracing import trace_attributes
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
@@ -85,8 +79,8 @@ async def _execute(caller: Caller, form: str, kind: _Kind, name: str, body: byte
     keyed = None
     if (key := options.idempotency_key) is not None:
         check_idempotency_key(key, "idempotency_key")
-        keyed = KeyScope.of_post(kind.path.format(name)), key, body
-    submit = partial(caller.submitter.submit, caller.reservation, keyed)
+        keyed = KeyScope.of_post(kind.path.format(name)).request_key(key, body)
+    submit = partial(submit_with, caller.submitter, caller.reservation, keyed)
     trace = trace_attributes(options.traceparent, options.tracestate) if options.traceparent else {}
     if kind.in_json is send.SendIn:
         return await send.send(submit, name, *send.batch_of(params), trace)

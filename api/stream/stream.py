@@ -10,12 +10,13 @@ from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from trimaran.api.access.authentication import forbidden, no_key, sign_in
+from trimaran.api.access.authentication import no_key, sign_in
 from trimaran.api.access.rights import Grant, Need, Right
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_queue, parse, too_large
 from trimaran.api.native.receive import receive_of
+from trimaran.api.native.submit import submit_with
 from trimaran.api.stream import frames
 from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller
@@ -142,13 +143,12 @@ class Stream(Channel):
                 await time_slice.wait_for_next()
             if not caller.is_current():
                 await caller.refresh()
-            if not caller.grant.allows(need := Need(Right.RECEIVE, queue)):
-                raise forbidden(caller.grant, need)
+            caller.submitter.require(Need(Right.RECEIVE, queue))
             receive = receive_of(queue, params, form)
             if receive.consumer:  # a consumer that has reconnected is present before the lookup has a response
                 subscription.consumer = queue, receive.consumer
                 subscription.refresh()
-            lookup = caller.submitter.submit(caller.reservation, None, GetQueue(queue))
+            lookup = submit_with(caller.submitter, caller.reservation, None, GetQueue(queue))
             found = (await caller.traced(SUBSCRIBE, lookup)).outcome
             self._check_capacity(caller)
         except Exception as error:

@@ -12,13 +12,13 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import no_key
 from trimaran.api.access.rights import Grant
+from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.native.submit import CLIENT
 from trimaran.api.stream.callers import TRACER, Caller
 from trimaran.api.stream.departures import Departures
 from trimaran.api.stream.paused_pools import PausedPools

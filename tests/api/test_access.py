@@ -286,14 +286,14 @@ def test_operation_needs_the_right_on_each_queue_that_it_names() -> None:
         assert list(rights.needs(put)) == [Need(Right.MANAGE, "a"), Need(Right.SEND, "b")]
 
 
-SUBMITTING = re.compile(r"(?<!self)(\.submit|\.read_local)\(")
+SUBMITTING = re.compile(r"(?<!self)(?<!submitter)(\.submit|\.read_local)\(")
 
 
 def test_operations_reach_the_cluster_only_through_authorization() -> None:
-    """Handlers must use `submit.submit`, `submit.query` or `endpoint._submit`. Only the key cache submits directly."""
+    """Only the submitter, authorized local reads and the key cache use the gateway's client for operations."""
     api = Path(access.__file__).parents[1]
     found = {str(path.relative_to(api)) for path in api.rglob("*.py") if re.search(r"CLIENT\]", path.read_text())}
-    doors = {"native/submit.py", "access/key_cache.py", "aws/endpoint.py"}
+    doors = {"access/submitter.py", "native/submit.py", "access/key_cache.py"}
     submitting = {name for name in found if SUBMITTING.search((api / name).read_text())}
     assert submitting <= doors
 

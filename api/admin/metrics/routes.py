@@ -13,13 +13,13 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, CollectorRegistry, gener
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from trimaran.api.access.authentication import authorize
 from trimaran.api.access.rights import Right
 from trimaran.api.admin.metrics.node import node_metrics
 from trimaran.api.admin.metrics.scrape import TIMEOUT_MS, Scrape, read_scrape
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER
+from trimaran.api.native.submit import authorize_local_read
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
@@ -79,7 +79,7 @@ CACHE = web.AppKey("metrics_cache", Cache)
 async def get_metrics(request: web.Request) -> web.Response:
     """Get this node's metrics in Prometheus's text format."""
     app = request.config_dict
-    cache, patterns = app[CACHE], authorize(request, ListQueues(), local=True).patterns
+    cache, patterns = app[CACHE], authorize_local_read(request, ListQueues()).patterns
     async with cache.lock:
         text = cache.get(patterns)
         if text is None:

@@ -1,0 +1,152 @@
+"""The only path by which a client's operations reach the cluster, whichever protocol the client speaks.
+
+Each operation passes the same steps in the same order: rights, rate quotas, restriction to the key's queues, the
+idempotency key, the cluster, revocation of the key during a wait, and the memory budget for the response. A protocol
+supplies its errors and the digests of its idempotency keys.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.access.audit import with_details
+from trimaran.api.access.key_cache import KEYS
+from trimaran.api.access.request_rates import Excess
+from trimaran.api.access.rights import Grant, Need
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
+from trimaran.api.http.request import SETTINGS
+from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage.operations import refusals
+from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.refusals import Refused
+
+CLIENT = web.AppKey("client", ClusterClient)
+_KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
+_O = TypeVar("_O", bound=Operation)
+
+
+class AccessErrors(NamedTuple):
+    """A protocol's errors for a missing right, an exceeded rate quota, and a key that was revoked during a wait."""
+
+    forbidden: Callable[[Grant, Need], Exception]
+    too_many: Callable[[Excess], Exception]
+    revoked: Callable[[], Exception]
+
+
+class IdempotencyKey(Protocol):
+    """A protocol's idempotency key. A retry may reach a node of another release, so its digests never change."""
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether to submit without the key if too many keys are stored, or if another request has used it."""
+
+    def digests(self, operation: Operation, owner: str) -> Digests:
+        """Return the name under which the outcome is stored for the access key `owner`, and the fingerprint."""
+
+    def format_2_digests(self) -> Digests | None:
+        """Return the digests that the release with store format 2 computed, or None if it had no such key."""
+
+
+class Submitter:
+    """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
+
+    __slots__ = ("_app", "_errors", "_grant", "_keys", "_timeout_ms", "client")
+
+    def __init__(self, app: web.Application, grant: Grant, errors: AccessErrors) -> None:
+        self._app, self._grant, self._errors = app, grant, errors
+        self.client, self._keys, self._timeout_ms = app[CLIENT], app[KEYS], app[SETTINGS].request_timeout_ms
+
+    def already_counted(self) -> Submitter:
+        """Return a submitter for further operations of a request that has been counted for rate quotas."""
+        if self._grant.throttle is None:
+            return self
+        return Submitter(self._app, self._grant.without_throttle(), self._errors)
+
+    def require(self, need: Need) -> None:
+        """Raise the protocol's error unless the client has this right. Call it before decoding a request's body."""
+        if not self._grant.allows(need):
+            raise self._errors.forbidden(self._grant, need)
+
+    def authorize(self, operation: _O, *, local: bool = False) -> _O:
+        """Check the client's rights and rate quotas, and return the operation restricted to the client's queues.
+
+        `local` means that this node's own replica will respond. Raises the protocol's errors, and `ClusterError` if the
+        client was authenticated with keys that may be out of date.
+        """
+        grant = self._grant
+        if grant.error is not None and not local:
+            raise grant.error
+        if (need := grant.missing(operation)) is not None:
+            raise self._errors.forbidden(grant, need)
+        if (excess := grant.excess(operation)) is not None:
+            raise self._errors.too_many(excess)
+        return grant.bound(operation)
+
+    def submit(
+        self,
+        reservation: Reservation,
+        operation: Returns[OutcomeT],
+        block: bytes,
+        key: IdempotencyKey | None,
+        as_error: Callable[[Refused], Exception] | None = None,
+        audited: web.Request | None = None,
+    ) -> Awaitable[Reply[OutcomeT | Refused]]:
+        """Authorize and submit an operation. Raises the errors of `authorize`, and `Problem` if memory is short.
+
+        as_error: converts a refusal to the exception that is raised. Without it, a refusal is returned.
+        audited: the request whose audit record gets the values that the operation changes.
+        """
+        operation = self.authorize(operation)
+        if audited is None:
+            return self._execute(reservation, operation, block, key, as_error)
+        return with_details(audited, operation, partial(self._execute, reservation, operation, block, key, as_error))
+
+    async def _execute(
+        self,
+        reservation: Reservation,
+        plain: Operation,
+        block: bytes,
+        key: IdempotencyKey | None,
+        as_error: Callable[[Refused], Exception] | None,
+    ) -> Reply[Any]:
+        grant, client, operation = self._grant, self.client, plain
+        if key is not None:
+            # The request for the first access key may be retried using that very key.
+            owner = "" if type(plain) is CreateAccessKey else grant.owner
+            digests = key.digests(plain, owner)
+            operation = _with_stable_token(plain, digests[0])
+            if client.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
+                digests = await choose_digests(client, digests, old, self._timeout_ms)
+            operation = Keyed(*digests, operation, owner)  # type: ignore[arg-type]  # only commands have keys
+        if grant.key is not None:  # later requests on a connection may skip authentication
+            self._keys.uses.note(grant.key.id)
+        reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
+        if type(reply.outcome) is Refused:
+            if key is not None and key.is_optional and reply.outcome.code in _KEY_NOT_STORED:
+                return await self._execute(reservation, plain, block, None, as_error)
+            if as_error is not None:
+                raise as_error(reply.outcome)
+        if grant.key is not None and await self._keys.withhold_if_revoked(grant, operation, reply.outcome):
+            raise self._errors.revoked()
+        if len(reply.block) > UNCOUNTED_BYTES:
+            reserve_for_reply(reservation, reply, client, operation)
+        return reply
+
+
+def _with_stable_token(operation: Operation, name: bytes) -> Operation:
+    """Derive a receive's lease token from the name of its idempotency key, so that a retry gets the same lease."""
+    if not isinstance(operation, Receive):
+        return operation
+    digest = hashlib.blake2b(name, digest_size=8, person=b"lease-token").digest()
+    return msgspec.structs.replace(operation, token=int.from_bytes(digest) >> 1 | 1)
