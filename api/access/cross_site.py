@@ -14,15 +14,34 @@ def reject_cross_site(request: web.Request) -> None:
     site, origin = request.headers.get("Sec-Fetch-Site"), request.headers.get("Origin")
     if site is None and origin is None:
         return  # not a browser
+    is_own = _is_own_origin(request, origin) if site is None else site in ("same-origin", "none")  # none: by the user
+    if not is_own:
+        raise _foreign_page()
+
+
+def reject_foreign_origin(request: web.Request) -> None:
+    """Like `reject_cross_site`, for a WebSocket upgrade.
+
+    Here `Origin` decides, because every browser sends it, and a page at `--public-url` may be on another site.
+    """
+    origin = request.headers.get("Origin")
+    if origin is None:
+        reject_cross_site(request)
+    elif not _is_own_origin(request, origin):
+        raise _foreign_page()
+
+
+def _is_own_origin(request: web.Request, origin: str | None) -> bool:
     host = request.headers.get("Host", "")
     if request.app[SETTINGS].trust_forwarded:
         host = first_value(request.headers.get("X-Forwarded-Host", host))
-    is_own_origin = bool(origin) and origin in (f"http://{host}", f"https://{host}", request.app[PUBLIC_URL].origin)
-    is_own = is_own_origin if site is None else site in ("same-origin", "none")  # none: initiated by the user
-    if not is_own:
-        remedy = "Use this node's own console. Behind a proxy, forward the Host header or set --public-url."
-        detail = "The request came from a page of another site, and had no effect."
-        raise Problem(403, "foreign-page", "Cross-site request refused", detail, remedy=remedy)
+    return bool(origin) and origin in (f"http://{host}", f"https://{host}", request.app[PUBLIC_URL].origin)
+
+
+def _foreign_page() -> Problem:
+    remedy = "Use this node's own console. Behind a proxy, forward the Host header or set --public-url."
+    detail = "The request came from a page of another site, and had no effect."
+    return Problem(403, "foreign-page", "Cross-site request refused", detail, remedy=remedy)
 
 
 def first_value(listed: str) -> str:

@@ -1,4 +1,4 @@
-"""Random ids and secrets for new access keys."""
+"""The form of access keys' ids and secrets, and random ones for new keys."""
 
 from __future__ import annotations
 
@@ -13,6 +13,11 @@ SECRET_CHARACTERS = 40
 def new_id() -> str:
     """Generate the id of an access key."""
     return ID_PREFIX + _random(string.ascii_uppercase + "234567", ID_CHARACTERS - len(ID_PREFIX))
+
+
+def has_form_of_id(text: str) -> bool:
+    """Whether `text` could be the id of an access key. A secret never could."""
+    return len(text) == ID_CHARACTERS and text.startswith(ID_PREFIX) and text.isascii() and text.isalnum()
 
 
 def new_secret() -> str:

@@ -11,6 +11,7 @@ from collections import Counter
 
 from aiohttp import web
 
+from trimaran.api.access.new_keys import ID_CHARACTERS, has_form_of_id
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.cluster.runtime.process import RateLimitedWarning
@@ -33,14 +34,15 @@ class FailedSignIns:
 
     async def failed(self, request: web.Request, key_id: str) -> None:
         """Count a failed sign-in for this key id, and wait until the response may be sent."""
-        address, shown = reservation_of(request).address, key_id[:40].encode(errors="replace").decode()
+        address = reservation_of(request).address
         request.app[METER].record_refusal("failed-sign-in")
-        self._warning.warn(address=address, key=shown)
+        # A client that has swapped its id and its secret presents a valid secret here.
+        self._warning.warn(address=address, key=key_id if has_form_of_id(key_id) else "(not a key id)")
         now_s = time.monotonic()
         if now_s - self._since_s > FORGET_S or len(self._failures) > REMEMBERED_MAX:
             self._failures.clear()
             self._since_s = now_s
-        named = (f"from {address}", f"of {shown}")
+        named = (f"from {address}", f"of {key_id[:ID_CHARACTERS]}")
         self._failures.update(named)
         await asyncio.sleep(min(DELAY_MAX_S, DELAY_STEP_S * max(self._failures[name] - 1 for name in named)))
 

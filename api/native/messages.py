@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.rights import Grant, Right
+from trimaran.api.access.rights import Grant, Need, Right
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import encode_document, encode_list
@@ -85,7 +85,9 @@ class CompletionOut(msgspec.Struct):
     message_id: Id
     state: Annotated[str, describe(enum=["ready", "leased", "delayed", "dead", "gone"])]
     reason: Annotated[str, describe("Why it was dead-lettered.")] | UnsetType = UNSET
-    note: Annotated[str, describe("The progress or result that its consumer attached.")] | UnsetType = UNSET
+    note: (
+        Annotated[str, describe("Its consumer's progress or result. A `monitor` key does not get it.")] | UnsetType
+    ) = UNSET
     fate: FateOut | UnsetType = UNSET
 
 
@@ -211,7 +213,8 @@ async def await_message(request: web.Request) -> web.Response:
     )
     found = reply.outcome
     out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
-    if found.note is not None:
+    # A note may hold the message's result, so it is for the producer and for keys that can read the message.
+    if found.note is not None and any(request[GRANT].allows(Need(right, name)) for right in (Right.SEND, Right.READ)):
         out.note = found.note
     if found.final_state is not None:
         out.fate = fate_out(redact(found.final_state, request[GRANT]))

@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.problem import Problem
-from trimaran.api.http.request import JSON, check_queue, parse
+from trimaran.api.http.request import JSON, parse
 from trimaran.api.native import send, settle
 from trimaran.api.native.message_options import has_options
 from trimaran.api.native.submit import Submit, submit_with
@@ -62,12 +62,16 @@ class Batch(ABC):
             del caller.batches[self.frame_type, self._queue]
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
+        try:
+            kind.check_name(caller, self._queue)
+        except Problem:  # each frame gets its own error, and no body is decoded
+            self._run_alone(self.parts)
+            return
         items: list[Any] = []
         combined = list(self._combine(items))
         try:
             if not caller.is_current():
                 await caller.refresh()
-            check_queue(self._queue, "queue")
             if not items or caller.grant.throttle is not None:  # a quota counts each frame
                 self._run_alone([part for part, _ in combined])
                 return

@@ -7,7 +7,7 @@ import re
 from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT, identify
-from trimaran.api.access.cross_site import reject_cross_site
+from trimaran.api.access.cross_site import reject_foreign_origin
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Right
 from trimaran.api.http.connection import Upgrade
@@ -25,7 +25,7 @@ _SUBPROTOCOL = "Sec-WebSocket-Protocol"
 
 async def open_stream(request: web.Request) -> web.StreamResponse:
     """Open a stream."""
-    reject_cross_site(request)
+    reject_foreign_origin(request)
     streams, key = request.app[STREAMS], _websocket_key(request)
     headers = {"Upgrade": "websocket", "Sec-WebSocket-Accept": accept_key(key)}
     if subprotocol := _subprotocol(request):

@@ -6,6 +6,7 @@ import time
 from functools import partial
 from typing import Any
 
+from trimaran.api.access.rights import Need, Right
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.request import JSON, check_idempotency_key, check_queue, parse, parse_large, too_large
@@ -26,7 +27,13 @@ class _Kind:
     def __init__(self, name: str, path: str, status: int, in_json: Any, packed: Any = None) -> None:
         self.route, self.path, self.status = f"STREAM {name}", path, status
         self.resource = "topic" if "topics" in path else "queue"
+        self.right = Right.SEND if name in ("send", "publish") else Right.RECEIVE
         self.in_json, self.packed = in_json, packed or in_json
+
+    def check_name(self, caller: Caller, name: str) -> None:
+        """Raise `Problem` unless `name` is valid, and the caller may make this request for it."""
+        check_queue(name, self.resource, self.resource)
+        caller.submitter.require(Need(self.right, name))
 
 
 KINDS: dict[type[frames.Request], _Kind] = {
@@ -68,7 +75,7 @@ async def respond(
 
 
 async def _execute(caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.Options) -> object:
-    check_queue(name, kind.resource, kind.resource)
+    kind.check_name(caller, name)
     if len(body) > (limit := min(caller.request_bytes_max, kind.in_json.encoded_bytes_max)):
         raise too_large(limit)
     wanted = kind.in_json if form == JSON else kind.packed

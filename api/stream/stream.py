@@ -124,6 +124,7 @@ class Stream(Channel):
             if len(frame.body) > REQUEST_BODY_BYTES_MAX:
                 raise too_large(REQUEST_BODY_BYTES_MAX)
             check_queue(frame.queue, "queue")
+            caller.submitter.require(Need(Right.RECEIVE, frame.queue))
             params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)
         except (Problem, ClusterError) as error:
             self.write("error", frame.id, caller.refuse(SUBSCRIBE, error, time.monotonic()))
@@ -143,7 +144,6 @@ class Stream(Channel):
                 await time_slice.wait_for_next()
             if not caller.is_current():
                 await caller.refresh()
-            caller.submitter.require(Need(Right.RECEIVE, queue))
             receive = receive_of(queue, params, form)
             if receive.consumer:  # a consumer that has reconnected is present before the lookup has a response
                 subscription.consumer = queue, receive.consumer

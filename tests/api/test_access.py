@@ -21,6 +21,7 @@ from tests.api.keys import SEAL, basic, keyed_gateway, make_key
 from tests.api.validated_requests import Answer, ask
 from trimaran.api.access import authentication as access
 from trimaran.api.access import rights, sealing, sign_ins
+from trimaran.api.access.new_keys import new_secret
 from trimaran.api.access.rights import NAMED_RESOURCES, ROLES, AccessKey, Grant, Need, Right
 from trimaran.api.routes import RIGHTS
 from trimaran.cluster.client.errors import ClusterError
@@ -161,6 +162,23 @@ async def test_failed_sign_ins_are_counted_logged_and_delayed_without_lockout(
     assert output.count("sign-ins failed") == 1
     assert ADMIN in output
     assert "guess" not in output
+
+
+@pytest.mark.parametrize("protocol", ["basic", "signature", "console"])
+async def test_secret_that_is_given_as_the_key_id_is_not_logged(node: Gateway, capsys, protocol: str) -> None:
+    secret = new_secret()
+    scope = f"{secret}/20260101/us-east-1/sqs/aws4_request"
+    signed = {"Authorization": f"AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host, Signature={'0' * 64}"}
+    signed |= {"X-Amz-Date": "20260101T000000Z", "X-Amz-Target": "AmazonSQS.ListQueues"}
+    path, options = {
+        "basic": ("/v1/queues/jobs/purge", {"headers": {"Authorization": basic(secret, ADMIN)}}),
+        "signature": ("/", {"headers": signed, "data": b"{}"}),
+        "console": ("/console/sign-in", {"data": {"id": secret, "secret": ADMIN}}),
+    }[protocol]
+    async with node.http.post(path, **options) as response:
+        assert response.status in (400, 401, 403)
+    output = capsys.readouterr().out
+    assert ("sign-ins failed" in output, secret[:8] in output) == (True, False)
 
 
 @pytest.mark.parametrize("spoil", [{}, {"data": b'{"body":"b"}'}, {"secret": "forged"}, {"service": "sqs"}])

@@ -7,6 +7,7 @@ import pytest
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
+from trimaran.api.access.rights import ROLES
 
 ADMIN, READER, SECRET = "TRIADMINADMINADMIN01", "TRIREADERREADERREA01", "secret"
 AUTHORIZATION = basic(READER, SECRET)
@@ -72,3 +73,14 @@ async def test_console_shows_a_viewer_messages_and_schedules_without_buttons(nod
     for path in ("", "/queues", "/queues/jobs/messages/1", "/schedules", "/dead-letters/jobs", "/topics/news"):
         page = await visitor.get(path)
         assert (page.status, 'name="do"' in page.source) == (200, False), path
+
+
+@pytest.mark.parametrize("role", ROLES)
+async def test_consumers_note_is_withheld_only_from_a_monitor(node, role):
+    as_admin = {"Authorization": basic(ADMIN, SECRET)}
+    receipt = (await ask(node, "POST", "/v1/queues/jobs/receive", {}, **as_admin))["messages"][0]["receipt"]
+    extension = {"receipts": [receipt], "lease_ms": 60_000, "notes": {receipt: "half done"}}
+    assert (await ask(node, "POST", "/v1/queues/jobs/extend", extension, **as_admin)).status == 200
+    make_key(node, READER, SECRET, role)
+    status, text = await read(node, "/v1/queues/jobs/await?message_id=1")
+    assert (status, "leased" in text, "half done" in text) == (200, True, role != "monitor")

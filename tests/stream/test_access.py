@@ -57,6 +57,17 @@ async def test_upgrade_checks_the_key_and_the_origin(keyed: Gateway) -> None:
         assert await upgrade_status(keyed, origin=origin) == 403
 
 
+@pytest.mark.parametrize("site", [None, "none", "same-origin", "same-site", "cross-site"])
+async def test_origin_decides_on_an_upgrade_whatever_sec_fetch_site_says(site: str | None) -> None:
+    headers = {} if site is None else {"Sec-Fetch-Site": site}
+    async with keyed_gateway(public_url="https://shop.test") as node:
+        make_key(node, ADMIN, SECRET, "admin")
+        expected = {"https://shop.test": 101, f"http://127.0.0.1:{node.port}": 101, "https://other.test": 403}
+        for credentials in ({}, AS_ADMIN):
+            found = {each: await upgrade_status(node, headers=headers | credentials, origin=each) for each in expected}
+            assert found == expected
+
+
 async def test_upgrade_without_keys_is_only_for_local_programs(keyless: Gateway) -> None:
     assert await upgrade_status(keyless) == 101
     assert await upgrade_status(keyless, origin=f"http://127.0.0.1:{keyless.port}") == 401
@@ -95,6 +106,15 @@ async def test_stream_ignores_the_console_cookie_and_must_authenticate_in_time(k
         assert peer.hello["authenticated"] is False
         await streams_of(keyed).check_silence(time.monotonic() + 11)
         assert (await peer.closed())[0] == 4401
+
+
+@pytest.mark.parametrize("body", [{"receipts": ["malformed"], "lease_ms": 5000}, {"receipts": ["malformed"]}, {"a": 1}])
+@pytest.mark.parametrize("kind", ["send", "publish", "ack", "nack", "extend", "subscribe"])
+async def test_forbidden_frame_gets_403_whatever_its_body(keyed: Gateway, kind: str, body: dict) -> None:
+    make_key(keyed, OTHER, SECRET, "monitor")
+    for key, name in ((OTHER, "jobs"), (WORKER, "other")):
+        async with connect(keyed, headers={"Authorization": basic(key, SECRET)}) as peer:
+            assert (await peer.refusal(kind, name, body))["status"] == 403
 
 
 async def test_stream_operations_need_the_keys_rights(keyed: Gateway) -> None:
