@@ -17,7 +17,7 @@ class Shell:
 
     def __init__(self, node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
-        monkeypatch.setattr("trimaran.cli.redrive.POLL_S", 0.01)
+        monkeypatch.setattr("trimaran.cli.terminal.polling.POLL_S", 0.01)
         self._capsys = capsys
 
     async def __call__(self, *tokens: str) -> tuple[int, str, str]:

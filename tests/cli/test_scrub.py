@@ -10,6 +10,8 @@ import pytest
 
 from trimaran.cli import scrub as cli_scrub
 from trimaran.cli.main import run
+from trimaran.cli.terminal import polling
+from trimaran.cli.terminal.client import Unavailable
 
 REQUESTED_MS = 1000
 
@@ -30,10 +32,12 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
         def request(self, method: str, path: str) -> dict[str, Any]:
             if method == "POST":
                 return {"asked_ms": REQUESTED_MS}
-            return {"nodes": reported.pop(0)}
+            if isinstance(nodes := reported.pop(0), Unavailable):
+                raise nodes
+            return {"nodes": nodes}
 
     monkeypatch.setattr(cli_scrub, "Client", Scripted)
-    monkeypatch.setattr(cli_scrub, "POLL_S", 0)
+    monkeypatch.setattr(polling, "POLL_S", 0)
     yield reported
     assert not reported
 
@@ -41,6 +45,12 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
 def test_scrub_ignores_a_pass_that_started_before_the_request(answers: list[list[dict[str, Any]]]) -> None:
     answers += [[node("n1", 0)], [node("n1", 0)], [node("n1", REQUESTED_MS - 1)], [node("n1", REQUESTED_MS)]]
     assert run(["scrub"]) == 0
+
+
+def test_scrub_survives_a_failed_poll(answers, capsys) -> None:
+    answers += [[node("n1", 0)], [node("n1", 0)], Unavailable("connection refused"), [node("n1", REQUESTED_MS)]]
+    assert run(["scrub"]) == 0
+    assert "waiting for the cluster to respond: connection refused" in capsys.readouterr().err
 
 
 def test_scrub_waits_for_reachable_nodes_and_names_the_others(
@@ -74,7 +84,7 @@ def test_scrub_reports_damage_that_was_known_before_and_stays_unrepaired(
 ) -> None:
     answers += [[node("n1", REQUESTED_MS), node("n2", 0, damages=1, ailing={"n2": "a bad page"})]] * (1 + polls)
     clock = SimpleNamespace(monotonic=lambda: 10.0 * (polls - len(answers)), sleep=lambda _: None)
-    monkeypatch.setattr(cli_scrub, "time", clock)
+    monkeypatch.setattr(polling, "time", clock)
     assert run(["scrub", *flags]) == 1
     assert "n2 is damaged: a bad page" in capsys.readouterr().err
 
@@ -112,7 +122,7 @@ def test_scrub_waits_for_each_shard_by_its_own_clock_and_names_the_shard(
     found = cluster(5000, disagreement="all differ", ailing={"n2.1.7": "a bad page"})
     responses = [cluster(0), {"asked_ms": REQUESTED_MS, **started}, cluster(4999), found]
     monkeypatch.setattr(cli_scrub.Client, "request", lambda *_: responses.pop(0))
-    monkeypatch.setattr(cli_scrub, "POLL_S", 0)
+    monkeypatch.setattr(polling, "POLL_S", 0)
     assert run(["scrub"]) == 1
     output = capsys.readouterr()
     assert output.out.split()[:2] == ["shard", "node"]
@@ -143,6 +153,6 @@ def test_scrub_repeats_a_request_that_a_replica_may_have_missed(
         return {"nodes": [node("n1", first_ms), node("n2", REQUESTED_MS * has_finished)], "shards": [shard]}
 
     monkeypatch.setattr(cli_scrub.Client, "request", request)
-    monkeypatch.setattr(cli_scrub, "time", SimpleNamespace(monotonic=lambda: 5.0 * len(calls), sleep=lambda _: None))
+    monkeypatch.setattr(polling, "time", SimpleNamespace(monotonic=lambda: 5.0 * len(calls), sleep=lambda _: None))
     assert run(["scrub"]) == 0
     assert calls.count("POST") == requests

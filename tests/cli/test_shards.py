@@ -12,7 +12,8 @@ from trimaran.api.admin.shards.formats import GoalIn, ShardTasksIn
 from trimaran.cli import cluster
 from trimaran.cli.main import run
 from trimaran.cli.shards import change as changing
-from trimaran.cli.shards import command, local, progress
+from trimaran.cli.shards import command, local
+from trimaran.cli.terminal import polling
 from trimaran.cli.terminal.client import Refused, Unavailable
 from trimaran.cli.terminal.output import CommandError
 from trimaran.cluster.raft.membership import VOTERS_MAX
@@ -68,8 +69,7 @@ def node(monkeypatch, capsys):
     node = Node(capsys)
     for module in (cluster, command, changing, local):
         monkeypatch.setattr(module, "Client", lambda url: node)
-    for module in (cluster, progress):
-        monkeypatch.setattr(module, "time", node)
+    monkeypatch.setattr(polling, "time", node)
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     monkeypatch.setenv("COLUMNS", "120")
     return node

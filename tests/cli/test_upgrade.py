@@ -7,6 +7,7 @@ import pytest
 
 from trimaran.cli import upgrade
 from trimaran.cli.main import run
+from trimaran.cli.terminal import polling
 from trimaran.cli.terminal.client import Unavailable
 
 
@@ -49,7 +50,7 @@ class Script:
 def script(monkeypatch):
     script = Script()
     monkeypatch.setattr(upgrade, "Client", lambda url: script)
-    monkeypatch.setattr(upgrade, "time", script)
+    monkeypatch.setattr(polling, "time", script)
     return script
 
 

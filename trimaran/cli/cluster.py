@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from math import inf
 from typing import Annotated, Any
 from urllib.parse import quote
 
@@ -24,13 +24,11 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     print_table,
 )
+from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
 from trimaran.cli.upgrade import may_stop, upgrade
 
 IN_SYNC = "in sync"
-POLL_S = 0.2
-PROGRESS_S = 2.0
-"""Interval between progress lines."""
 VOTERS_MAX = 8
 """Number of voters at which the cluster stops promoting learners."""
 REPLICAS = 3
@@ -114,7 +112,7 @@ def add(
     ```
     """
     client = Client(url)
-    response = _add(client, name, address, time.monotonic() + timeout_s)
+    response = _add(client, name, address, timeout_s)
     if any(node["name"] == name and node["role"] == "voter" for node in response["nodes"]):
         _done(client, json, f"{name} is a member and votes")
     else:
@@ -185,7 +183,7 @@ def replace(
     names = {node["name"] for node in client.request("GET", "/v1/cluster")["nodes"]}
     if old not in names and new not in names:
         raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
-    response = _add(client, new, address, time.monotonic() + timeout_s)
+    response = _add(client, new, address, timeout_s)
     if len(response["shards"]) > 1:
         move_replicas(client, old, new)
     print_stderr(f"{new} has caught up: removing {old}")
@@ -194,30 +192,24 @@ def replace(
     return Exit.DONE
 
 
-def _add(client: Client, name: str, address: str, until_s: float) -> dict[str, Any]:
+def _add(client: Client, name: str, address: str, timeout_s: int) -> dict[str, Any]:
     """Add a node, and return the cluster's status once it has joined."""
     client.request("PUT", _path(name), {"address": address})
-    reported_s = time.monotonic()
-    needed_index = 0
+    remedy = f"{name} finishes joining automatically once it has caught up."
+    poller, needed_index = Poller(client, remedy, timeout_s, outage_s=inf), 0
+    responses = poller.responses("GET", "/v1/cluster")
     while True:
-        try:
-            response: dict[str, Any] = client.request("GET", "/v1/cluster")
-            node = next((node for node in response["nodes"] if node["name"] == name), None)
-            if node is not None:
-                # Under load, a learner may never hold the very latest entry in a report.
-                needed_index = needed_index or response["shards"][0]["commit_index"]
-                if node["role"] == "voter" or _is_permanent_learner(response, node, needed_index):
-                    return response
-            state = "is not seen by every node yet" if node is None else _state(response, node)
-        except Unavailable:
-            state = "is a learner, but no node is responding"
-        now_s = time.monotonic()
-        if now_s > until_s:
+        response: dict[str, Any] = next(responses)
+        node = next((node for node in response["nodes"] if node["name"] == name), None)
+        if node is not None:
+            # Under load, a learner may never hold the very latest entry in a report.
+            needed_index = needed_index or response["shards"][0]["commit_index"]
+            if node["role"] == "voter" or _is_permanent_learner(response, node, needed_index):
+                return response
+        state = "is not seen by every node yet" if node is None else _state(response, node)
+        if poller.is_late:
             raise Unavailable(f"{name} {state}. It finishes joining automatically once it has caught up")
-        if now_s - reported_s > PROGRESS_S:
-            reported_s = now_s
-            print_stderr(f"{name} {state}")
-        time.sleep(POLL_S)
+        poller.report(f"{name} {state}")
 
 
 def _is_permanent_learner(response: dict[str, Any], node: dict[str, Any], needed_index: int) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Annotated, Any
 
 from cyclopts import App, Parameter, validators
@@ -22,9 +21,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-
-POLL_S = 0.5
-"""Interval between status requests while waiting for a task."""
+from trimaran.cli.terminal.polling import Poller
 
 Queue = Annotated[str, Parameter(help="The queue that holds the dead letters.")]
 Task = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The task's number.")]
@@ -251,13 +248,8 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
 
 
 def _report(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> int:
-    path, reported = path_of("queue", task["queue"], "redrive", str(task["task"])), None
-    while wait and task["state"] == "running":
-        if task["looked"] != reported:
-            reported = task["looked"]
-            print_stderr(f"moved {task['moved']:,}; scanned {reported:,} of {task['messages']:,}")
-        time.sleep(POLL_S)
-        task = client.request("GET", path)
+    if wait:
+        task = _wait(client, task)
     if json:
         print_json(task)
     else:
@@ -268,6 +260,17 @@ def _report(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> 
             which = f": {printable(cause['queue'])}" if "queue" in cause else ""
             print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
     return Exit.FAILED if wait and task["state"] != "done" else Exit.DONE
+
+
+def _wait(client: Client, task: dict[str, Any]) -> dict[str, Any]:
+    """Print a task's progress until it has ended, and return its final state."""
+    queue, number = task["queue"], task["task"]
+    poller = Poller(client, f"The task continues. Follow it with: trimaran redrive show {queue} {number} --wait")
+    responses = poller.responses("GET", path_of("queue", queue, "redrive", str(number)))
+    while task["state"] == "running":
+        poller.report(f"moved {task['moved']:,}; scanned {task['looked']:,} of {task['messages']:,}")
+        task = next(responses)
+    return task
 
 
 def _joined(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from typing import Annotated, Any
 
 from cyclopts import Parameter
 
 from trimaran.cli.scrub import scrub
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, print_stderr, printable
+from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, printable
+from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import leader_of, replicas_by_shard
-
-POLL_S = 0.2
-PROGRESS_S = 2.0
-"""Interval between progress lines."""
 
 
 def resync(
@@ -60,9 +56,9 @@ def _repairs(replicas: list[dict[str, Any]]) -> dict[str, int]:
 
 def _wait_for_repairs(client: Client, shard: int, repairs_before: dict[str, int], timeout_s: int) -> None:
     """Wait until each of these nodes has completed another repair, and is ready."""
-    began_s = reported_s = time.monotonic()
-    while True:
-        replicas = replicas_by_shard(client.request("GET", "/v1/cluster")).get(shard, [])
+    poller = Poller(client, "The resync continues if the cluster is running. Watch: trimaran cluster.", timeout_s)
+    for cluster in poller.responses("GET", "/v1/cluster"):
+        replicas = replicas_by_shard(cluster).get(shard, [])
         ready = {node["name"] for node in replicas if node["reachable"] and node["trouble"] is None}
         repairs = _repairs(replicas)
         # A node that restarts counts from zero again.
@@ -70,10 +66,6 @@ def _wait_for_repairs(client: Client, shard: int, repairs_before: dict[str, int]
         waiting = [name for name, count in repairs_before.items() if name not in ready or repairs[name] == count]
         if not waiting:
             return
-        now_s = time.monotonic()
-        if now_s - began_s > timeout_s:
+        if poller.is_late:
             raise Unavailable(f"{', '.join(waiting)} did not finish within {timeout_s} s; watch trimaran cluster")
-        if now_s - reported_s > PROGRESS_S:
-            reported_s = now_s
-            print_stderr(f"replacing the state of {', '.join(waiting)}, for {now_s - began_s:.0f} s")
-        time.sleep(POLL_S)
+        poller.report(f"replacing the state of {', '.join(waiting)}, for {poller.elapsed_s:.0f} s")

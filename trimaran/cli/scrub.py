@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
@@ -21,12 +20,10 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     print_table,
 )
+from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.replicas import in_shard, replicas_by_shard
 from trimaran.cluster.raft.names import node_of
 
-POLL_S = 0.2
-PROGRESS_S = 2.0
-"""Interval between progress lines."""
 REPEAT_S = 10.0
 """Minimum time before the request is repeated for a replica that may have missed the pass."""
 REPAIR_S = 30.0
@@ -120,12 +117,15 @@ def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], t
     A new leader does not know of the request, and a replica that restarts, installs a snapshot or repairs itself may
     miss the pass. The request is then repeated. That makes slow replicas start over, so the interval doubles.
     """
-    begun_s = reported_s = time.monotonic()
+    poller = Poller(
+        client, "The scrub continues if the cluster is running. For its result: trimaran doctor.", timeout_s
+    )
     before, terms, repeat_s = _replicas(first), _terms(first), inf
     repair_deadlines_s: dict[tuple[int, str], float] = {}
+    responses = poller.responses("GET", "/v1/cluster")
     while True:
-        response: dict[str, Any] = client.request("GET", "/v1/cluster")
-        replicas, now_s = _replicas(response), time.monotonic()
+        response: dict[str, Any] = next(responses)
+        replicas, now_s = _replicas(response), poller.elapsed_s
         progress = {
             (shard, name): _has_finished(replica, requested_ms[shard])
             for (shard, name), replica in replicas.items()
@@ -134,12 +134,12 @@ def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], t
             and (not shard or (shard, name) in before)  # a replica that a move has added since has missed the request
         }
         for key in _damaged(replicas) & progress.keys():
-            progress[key] = now_s >= repair_deadlines_s.setdefault(key, min(now_s + REPAIR_S, begun_s + timeout_s))
+            progress[key] = now_s >= repair_deadlines_s.setdefault(key, min(now_s + REPAIR_S, timeout_s))
         behind = [key for key, has_finished in progress.items() if not has_finished]
         if not behind:
             return response
         waiting = ", ".join(f"{name} (shard {shard})" if shard else name for shard, name in behind)
-        if now_s - begun_s > timeout_s:
+        if poller.is_late:
             raise CommandError(f"{waiting} did not finish within {timeout_s} s")
         finished_shards = {shard for (shard, _), has_finished in progress.items() if has_finished}
         if now_s >= repeat_s:
@@ -148,8 +148,5 @@ def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], t
                 client.request("POST", "/v1/cluster/scrub")
                 terms = _terms(response)
         elif _terms(response) != terms or any(shard in finished_shards for shard, _ in behind):
-            repeat_s = min(repeat_s, now_s + max(REPEAT_S, now_s - begun_s))
-        if now_s - reported_s > PROGRESS_S:
-            reported_s = now_s
-            print_stderr(f"verifying {waiting}, for {now_s - begun_s:.0f} s")
-        time.sleep(POLL_S)
+            repeat_s = min(repeat_s, now_s + max(REPEAT_S, now_s))
+        poller.report(f"verifying {waiting}, for {now_s:.0f} s")

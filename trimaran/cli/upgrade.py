@@ -5,7 +5,7 @@ They read only `GET /v1/cluster`, and treat missing fields as release 0.1.0, so 
 
 from __future__ import annotations
 
-import time
+from math import inf
 from typing import Annotated, Any
 
 from cyclopts import App, Parameter
@@ -24,12 +24,10 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
+from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 
-POLL_S = 0.1
-PROGRESS_S = 2.0
-"""Interval between progress lines."""
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 
@@ -80,27 +78,17 @@ def may_stop(
 
 def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
-    began_s = reported_s = time.monotonic()
+    poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
-    while True:
-        is_last = time.monotonic() - began_s >= wait_s
-        try:
-            cluster = client.request("GET", "/v1/cluster")
-        except Unavailable:
-            if is_last:
-                raise
-            reasons = ["no node responds"]
-        else:
-            reasons = ["the shards are being changed"] if cluster.get("shards_changing") else []
-            for shard in replicas_by_shard(cluster):
-                needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
-                reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
-        if is_last or not reasons:
-            return reasons
-        if time.monotonic() - reported_s > PROGRESS_S:
-            reported_s = time.monotonic()
-            print_stderr(printable(f"waiting: {'; '.join(reasons)}"))
-        time.sleep(POLL_S)
+    for cluster in poller.responses("GET", "/v1/cluster"):
+        reasons = ["the shards are being changed"] if cluster.get("shards_changing") else []
+        for shard in replicas_by_shard(cluster):
+            needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
+            reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
+        if poller.is_late or not reasons:
+            break
+        poller.report(f"waiting: {'; '.join(reasons)}")
+    return reasons
 
 
 def leader_index(cluster: dict[str, Any], shard: int = 0) -> int | None:
