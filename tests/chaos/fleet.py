@@ -27,6 +27,8 @@ DISK_BYTES = 512 * MIB
 DISK_RESERVE_BYTES = 32 * MIB
 RECOVERY_S = 90.0
 """How long a healed cluster may take until every node serves."""
+SCRUB_REPEAT_S = 30.0
+"""The time after which a node of an earlier release is taken to have skipped a requested scrub pass."""
 COMPACTED_ENTRIES = 300
 """The number of entries after which some of the log has been compacted away."""
 FORBIDDEN_EVENTS = frozenset(
@@ -323,22 +325,27 @@ class Fleet(Cluster):
             ):
                 return False
             last_ms = max(scrub["began_ms"] for scrub in before.values())
+            requested_s = time.monotonic()
 
             def is_repaired(now: dict[str, Any]) -> bool:
                 """Return whether a node was repaired between two polls, which also discards its current pass."""
                 return any(scrub["repairs"] != before[name]["repairs"] for name, scrub in now.items())
 
+            def behind(now: dict[str, Any]) -> list[str]:
+                return [name for name, scrub in now.items() if not last_ms < scrub["began_ms"] <= scrub["ended_ms"]]
+
             async def has_ended() -> bool:
                 now = await scrubs()
-                return (
-                    now is None
-                    or is_repaired(now)
-                    or all(last_ms < scrub["began_ms"] <= scrub["ended_ms"] for scrub in now.values())
-                )
+                if now is None or is_repaired(now) or not behind(now):
+                    return True
+                # A node of an earlier release skips a pass that starts while it reads a span of the previous one.
+                # Only those nodes get a second request.
+                may_have_skipped = all(self.releases[name] is not WORKING_TREE for name in behind(now))
+                return may_have_skipped and time.monotonic() > requested_s + SCRUB_REPEAT_S
 
             await eventually(has_ended, "a pass of the scrub ends", RECOVERY_S)
             now = await scrubs()
-            return now is not None and not is_repaired(now)
+            return now is not None and not is_repaired(now) and not behind(now)
 
         await eventually(is_clean, "the scrub finds nothing damaged", RECOVERY_S)
 
