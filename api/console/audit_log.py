@@ -5,13 +5,14 @@ from __future__ import annotations
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.responses import AuditOut
 
 SHOWN_MAX = 200
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the latest changes from all nodes."""
-    found = await visit.get("/v1/audit", limit=SHOWN_MAX)
+    found = await visit.get("/v1/audit", returns=AuditOut, limit=SHOWN_MAX)
     return await visit.render("audit_log.html", changes=found["changes"], silent=found["silent"])
 
 

@@ -6,13 +6,14 @@ import asyncio
 import math
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Literal, NamedTuple
 
 from trimaran.api.console.display import formatting
 from trimaran.api.console.visit import Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.overview import flow
 from trimaran.api.overview.flow_history import Rates
+from trimaran.api.responses import FlowOut
 from trimaran.cluster.client.errors import ClusterError
 
 WIDTH, HEIGHT = 600, 100
@@ -56,7 +57,8 @@ class Charts(NamedTuple):
     """Why there are no charts; empty if there are."""
 
 
-_CHARTS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...] = (
+_Field = Literal["in_per_s", "out_per_s", "ready", "oldest_ms", "drain_ms"]
+_CHARTS: tuple[tuple[str, dict[str, _Field], list[int], Callable[[float], str]], ...] = (
     ("Per second", {"in": "in_per_s", "out": "out_per_s"}, _ROUND_COUNTS, formatting.amount),
     ("Ready", {"ready": "ready"}, _ROUND_COUNTS, formatting.amount),
     ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, formatting.span),
@@ -71,7 +73,7 @@ async def read_charts(visit: Visit, path: str, *, is_dead_letter_queue: bool = F
     """Fetch the samples for the time range in the URL, and draw them."""
     span = visit.request.query.get("span", next(iter(flow.SPANS)))
     try:
-        drawn = await draw(await visit.read_local(path, span=span), span, flow.now_s())
+        drawn = await draw(await visit.read_local(path, returns=FlowOut, span=span), span, flow.now_s())
     except Problem as problem:
         if problem.status == 400:
             raise
@@ -83,10 +85,11 @@ async def read_charts(visit: Visit, path: str, *, is_dead_letter_queue: bool = F
     return drawn._replace(charts=[chart._replace(title=titles.get(chart.title, chart.title)) for chart in drawn.charts])
 
 
-async def draw(response: dict[str, Any], span: str, now_s: int) -> Charts:
+async def draw(response: FlowOut, span: str, now_s: int) -> Charts:
     """Draw the samples of a flow response."""
     samples, span_s = response["samples"], flow.SPANS[span]
-    rates = None if response["in_per_s"] is None else Rates(response["in_per_s"], response["out_per_s"])
+    in_per_s, out_per_s = response["in_per_s"], response["out_per_s"]
+    rates = None if in_per_s is None or out_per_s is None else Rates(in_per_s, out_per_s)
     if not samples:
         empty_reason = (
             f"No samples in this time range yet. This view adds one every {formatting.span(response['step_ms'])}."

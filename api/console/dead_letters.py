@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from aiohttp import web
 
 from trimaran.api.console.redrive import grouping
@@ -11,6 +9,7 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.overview.problems import dead_letters
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.responses import DeadLettersOut
 
 QUEUES_MAX = 20
 """The number of queues whose reasons are shown. Each needs a scan of its dead letters."""
@@ -24,10 +23,12 @@ async def show(visit: Visit) -> web.Response:
     counts = sorted((await dead_letters(await visible_queues(visit.request))).items(), key=lambda each: -each[1])
     rows = []
     for number, (name, count) in enumerate(counts[:SHOWN_MAX]):
-        found: dict[str, Any] = {"groups": [], "complete": True}
+        found = DeadLettersOut(groups=[], complete=True, after=0)
         if number < QUEUES_MAX:
             try:
-                found = await visit.read_local(path_of(name, "dead-letters"), group_by=grouping(visit))
+                found = await visit.read_local(
+                    path_of(name, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit)
+                )
             except Problem as problem:
                 if problem.status not in (403, 404):  # 404 means that the queue was just deleted
                     raise

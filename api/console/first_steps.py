@@ -7,6 +7,7 @@ from aiohttp import web
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
+from trimaran.api.responses import QueueOut
 
 
 async def show(visit: Visit) -> web.Response:
@@ -14,7 +15,7 @@ async def show(visit: Visit) -> web.Response:
     request, patterns = visit.request, ("*",) if visit.key is None else visit.key.queues
     name = next((each.replace("*", "hello") for each in patterns if "*" in each), "hello")
     try:
-        queue = await visit.get(path_of(name))
+        queue = await visit.get(path_of(name), returns=QueueOut)
     except Problem:  # the queue does not exist yet, or the key does not cover it
         queue = None
     counts = [queue is not None and queue["counts"][each] > 0 for each in ("sent", "delivered", "acked")]

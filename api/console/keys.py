@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
 from urllib.parse import quote
 
 from aiohttp import web
@@ -10,6 +9,7 @@ from aiohttp import web
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches
 
 SHOWN_MAX = 50
@@ -26,7 +26,7 @@ ROLES = {
 
 async def show(visit: Visit) -> web.Response:
     """List all keys, or those whose id or note contains the search text or whose patterns match it as a queue name."""
-    found, text = await visit.get_from_leader("/v1/keys"), visit.request.query.get("for", "").strip()
+    found, text = await visit.get_from_leader("/v1/keys", returns=KeysOut), visit.request.query.get("for", "").strip()
     if found is None:
         return await visit.render("keys.html", keys=None)
     keys = sorted((key for key in found["keys"] if _matches(key, text)), key=lambda key: key["created"], reverse=True)
@@ -43,7 +43,7 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-def _matches(key: dict[str, Any], text: str) -> bool:
+def _matches(key: KeyOut, text: str) -> bool:
     is_named = text.lower() in f"{key['id']}\n{key['note']}".lower()
     return is_named or any(matches(pattern, text) for pattern in key["queues"] if pattern != ALL_QUEUES)
 
@@ -55,7 +55,9 @@ async def post(visit: Visit) -> web.Response:
         await visit.call("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
         return visit.redirect("/console/access", "revoked")
     roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
-    created = await visit.call("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
+    created = await visit.call(
+        "POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")}, returns=CreatedKeyOut
+    )
     response = await visit.render("key_created.html", created=created)
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         set_session_cookie(

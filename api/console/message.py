@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 from time import time
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
@@ -19,12 +19,13 @@ from trimaran.api.console.selection import is_dead_letter, why_no_retry
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.responses import DeadOut, FateOut, HistoryOut, ListedOut, QueueOut, ReasonsOut, RetriedOut
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.settings import QueueSettings
 
 DELAYS = {60_000: "1 min", 600_000: "10 min", 3_600_000: "1 h", 86_400_000: "1 d", 604_800_000: "7 d"}
-_PROPERTIES = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
-_TIMES = ("expires", "first_delivered", "last_delivered", "occurrence")
+_PROPERTIES: Final = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
+_TIMES: Final = ("expires", "first_delivered", "last_delivered", "occurrence")
 _EVENTS = {
     "leased": "Received by {who}",
     "acked": "Acked by {who}",
@@ -68,15 +69,15 @@ async def show(visit: Visit) -> web.Response:
     """Show the message, or its final state if it has left the queue."""
     queue, message_id = visit.path_params["queue"], visit.path_params["message_id"]
     path = path_of(queue, "messages", message_id)
-    history = await visit.get(f"{path}/history")
+    history = await visit.get(f"{path}/history", returns=HistoryOut)
     message, why, fate = None, [], history.get("fate")
     if history["here"]:
         try:
-            message = await visit.get(path)
+            message = await visit.get(path, returns=ListedOut)
         except Problem as problem:
             if problem.status != 403:
                 raise
-        found = await visit.get(f"{path}/why")
+        found = await visit.get(f"{path}/why", returns=ReasonsOut)
         why = _describe_reasons(found)
         if message is not None and "dead" in message and message["state"] != "dead":
             why = [_describe_dead_letter(message["dead"]), *(why if found["reasons"] else [])]
@@ -102,10 +103,10 @@ async def show(visit: Visit) -> web.Response:
 
 async def read_settings(visit: Visit, queue: str) -> QueueSettings:
     """Read a queue's settings."""
-    return msgspec.convert((await visit.get(path_of(queue)))["settings"], QueueSettings)
+    return msgspec.convert((await visit.get(path_of(queue), returns=QueueOut))["settings"], QueueSettings)
 
 
-def _describe_reasons(found: dict[str, Any]) -> list[str]:
+def _describe_reasons(found: ReasonsOut) -> list[str]:
     result = []
     for reason in current_reasons(found["reasons"]):
         until = reason.get("until")
@@ -125,7 +126,7 @@ def _describe_reasons(found: dict[str, Any]) -> list[str]:
     return result or ["Nothing blocks this message. It is delivered when its turn comes and a consumer receives."]
 
 
-def _describe_dead_letter(dead: dict[str, Any]) -> str:
+def _describe_dead_letter(dead: DeadOut) -> str:
     times = "attempt" if dead["attempts"] == 1 else "attempts"
     result = f"It was dead-lettered in {dead['queue']} after {dead['attempts']} {times}"
     return sentence(f"{result}: {dead['reason']}" if dead["reason"] else result)
@@ -135,7 +136,7 @@ def _remaining_ms(until: str) -> int:
     return max(0, milliseconds(until) - int(time() * 1000))
 
 
-def _describe_final_state(fate: dict[str, Any] | None) -> str:
+def _describe_final_state(fate: FateOut | None) -> str:
     if fate is None:
         return "The message is no longer in the queue."
     if fate["event"] == "forgotten":
@@ -147,27 +148,27 @@ def _describe_final_state(fate: dict[str, Any] | None) -> str:
     return sentence(f"The message is no longer in the queue. {description}{reason}{when}")
 
 
-async def _histories(visit: Visit, queue: str, history: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+async def _histories(visit: Visit, queue: str, history: HistoryOut) -> list[tuple[str, HistoryOut]]:
     """Return the message's history in each queue that it passed through, earliest first."""
     histories = [(queue, history)]
     while len(histories) < HISTORIES_MAX:
-        arrival: dict[str, Any] = next(
-            (event for event in histories[0][1]["events"] if event["event"] in ARRIVAL_EVENTS), {}
-        )
-        if "message_id" not in arrival:
+        arrival = next((event for event in histories[0][1]["events"] if event["event"] in ARRIVAL_EVENTS), None)
+        if arrival is None or "message_id" not in arrival:
             break
         try:
-            before = await visit.get(path_of(arrival["queue"], "messages", arrival["message_id"], "history"))
+            before = await visit.get(
+                path_of(arrival["queue"], "messages", arrival["message_id"], "history"), returns=HistoryOut
+            )
         except Problem:  # that queue was deleted, or the key does not cover it
             break
         histories.insert(0, (arrival["queue"], before))
     return histories
 
 
-def _timeline(histories: list[tuple[str, dict[str, Any]]], message: dict[str, Any] | None) -> list[dict[str, Any]]:
+def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None) -> list[dict[str, Any]]:
     """Merge the histories into one list of events, each with the time until the next."""
     by = f" by {message['producer']}" if message is not None and "producer" in message else ""
-    timeline = [
+    timeline: list[dict[str, Any]] = [
         {"at": histories[0][1]["timestamp"], "text": f"Sent{by} to {histories[0][0]}", "kind": "", "link": None}
     ]
     for here, history in histories:
@@ -193,7 +194,7 @@ def _timeline(histories: list[tuple[str, dict[str, Any]]], message: dict[str, An
     return [{"gap": 0} | event for event in timeline]
 
 
-def _properties(message: dict[str, Any]) -> list[tuple[str, object]]:
+def _properties(message: ListedOut) -> list[tuple[str, object]]:
     result: list[tuple[str, object]] = [("attempts", message["attempts"])]
     result += [(name.replace("_", " "), message[name]) for name in _PROPERTIES if name in message]
     result += [(name.replace("_", " "), f"{clock(message[name])} UTC") for name in _TIMES if name in message]
@@ -215,7 +216,7 @@ async def post(visit: Visit) -> web.Response:
             await visit.call("PATCH", path, {"priority": read_number(form, "priority")})
             return visit.redirect(here, "changed")
         case "retry":
-            retried = await visit.call("POST", f"{path}/retry")
+            retried = await visit.call("POST", f"{path}/retry", returns=RetriedOut)
             return visit.redirect(
                 f"/console/queues/{quote(retried['queue'], safe='')}/messages/{retried['message_id']}", "retried"
             )

@@ -9,12 +9,13 @@ from trimaran.api.console.charts import read_charts
 from trimaran.api.console.display.folding import fold_problems
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import Queues, visible_queues
+from trimaran.api.responses import ProblemsOut
 from trimaran.cluster.client.errors import ClusterError
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the problems. Admins also get charts of all queues."""
-    found = await visit.read_local("/v1/problems")
+    found = await visit.read_local("/v1/problems", returns=ProblemsOut)
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:

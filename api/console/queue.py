@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlencode
 
@@ -17,6 +18,7 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.overview.problems import problem_out, problems_of
 from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
+from trimaran.api.responses import HoldersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
 
 PAGE = 50
@@ -29,7 +31,9 @@ async def show(visit: Visit) -> web.Response:
     name, params = visit.path_params["queue"], visit.request.query
     summary = await _summary(visit)
     if contains := params.get("contains", "").strip():
-        found = await visit.read_local("/v1/search", queue=name, text=contains, after=params.get("after") or 0)
+        found = await visit.read_local(
+            "/v1/search", returns=SearchOut, queue=name, text=contains, after=params.get("after") or 0
+        )
         return await visit.render("queue_search.html", **summary, contains=contains, found=found)
     if not visit.may(Right.READ):
         return await visit.render("queue.html", **summary, messages=None)
@@ -37,9 +41,6 @@ async def show(visit: Visit) -> web.Response:
     if "reason_type" in params:  # the type of an empty reason is empty
         filters["reason_type"] = params["reason_type"]
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
-    for message in messages:
-        message["is_dead"] = selection.is_dead_letter(message, name)
-        message["error"] = message["dead"]["reason"] if message["is_dead"] else message.get("last_error", "")
 
     def query(**changed: object) -> str:
         return urlencode({key: value for key, value in (filters | changed).items() if value is not None})
@@ -47,7 +48,7 @@ async def show(visit: Visit) -> web.Response:
     return await visit.render(
         "queue.html",
         **summary,
-        messages=messages,
+        messages=[_row(message, name) for message in messages],
         next_page=next_page,
         is_first_page=not (params.get("cursor") or params.get("after")),
         can_retry=any(not selection.why_no_retry(visit, message, name) for message in messages),
@@ -62,22 +63,32 @@ async def show(visit: Visit) -> web.Response:
 
 async def _messages(
     visit: Visit, filters: dict[str, str], *, is_dead_letter_queue: bool
-) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+) -> tuple[Sequence[selection.Message], dict[str, Any]]:
     """Return a page of messages, and the parameters that lead to the next page if there is one."""
     name, params = visit.path_params["queue"], visit.request.query
     if key := filters.get("key"):
-        found = await visit.get(path_of(name, "messages"), key=key, limit=PAGE, after=params.get("after") or 0)
-        messages = [_with_excerpt(message) for message in found["messages"]]
+        found = await visit.get(
+            path_of(name, "messages"), returns=PageOut, key=key, limit=PAGE, after=params.get("after") or 0
+        )
+        messages = found["messages"]
         return messages, {"after": messages[-1]["message_id"]} if len(messages) >= PAGE else {}
     if is_dead_letter_queue and filters.get("state") == "dead":
         filters = filters | {"state": "all"}
-    found = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
-    return found["messages"], {"cursor": found["cursor"]} if found["cursor"] else {}
+    page = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
+    return page["messages"], {"cursor": page["cursor"]} if page["cursor"] else {}
 
 
-def _with_excerpt(message: dict[str, Any]) -> dict[str, Any]:
-    body = message["body"]
-    return message | ({"excerpt": body} if isinstance(body, str) else {"body_bytes": len(body)})
+def _row(message: selection.Message, queue: str) -> dict[str, object]:
+    """Return a message for the template. One that was found by its key has a body instead of an excerpt."""
+    is_dead = selection.is_dead_letter(message, queue)
+    row = {
+        **message,
+        "is_dead": is_dead,
+        "error": message["dead"]["reason"] if is_dead else message.get("last_error", ""),
+    }
+    if isinstance(body := row.get("body"), bytes):
+        return row | {"body_bytes": len(body)}
+    return row if body is None else row | {"excerpt": body}
 
 
 async def post(visit: Visit) -> web.Response:
@@ -101,15 +112,15 @@ async def show_flow(visit: Visit) -> web.Response:
 async def show_consumers(visit: Visit) -> web.Response:
     """List the consumers that wait for messages or hold leases, and their filters."""
     name = visit.path_params["queue"]
-    found = await visit.get(path_of(name, "holders"))
-    waiting = await visit.get_from_leader(path_of(name, "waiting")) if visit.level >= 8 else None
+    found = await visit.get(path_of(name, "holders"), returns=HoldersOut)
+    waiting = await visit.get_from_leader(path_of(name, "waiting"), returns=WaitingOut) if visit.level >= 8 else None
     return await visit.render("queue_consumers.html", **await _summary(visit), **found, waiting=waiting)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
     """Return the template context for the summary at the top of each of these pages."""
     name = visit.path_params["queue"]
-    queue = await visit.get(path_of(name))
+    queue = await visit.get(path_of(name), returns=QueueOut)
     now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(visit.request)

@@ -125,7 +125,7 @@ async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[st
 async def post(visit: Visit) -> web.Response:
     """Create a queue."""
     name = visit.form.get("queue", "").strip()
-    await visit.call("PUT", path_of(name or "-"), {}, **{"If-None-Match": "*"})
+    await visit.call("PUT", path_of(name or "-"), {}, only_new=True)
     return visit.redirect(f"/console/queues/{quote(name, safe='')}", "created")
 
 

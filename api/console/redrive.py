@@ -13,6 +13,7 @@ from trimaran.api.access.rights import Right
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
+from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, RedrivesOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.queries.reason_types import reason_type
 
@@ -25,7 +26,7 @@ def grouping(visit: Visit) -> str:
     return "reason_type" if visit.level >= 8 else "reason"
 
 
-def reason_link(visit: Visit, dead: dict[str, Any]) -> dict[str, str]:
+def reason_link(visit: Visit, dead: DeadOut) -> dict[str, str]:
     """Return the parameters of this page that select the group of a dead letter."""
     by = grouping(visit)
     return {
@@ -39,13 +40,16 @@ async def show(visit: Visit) -> web.Response:
     """Show the reasons, the tasks, and a preview for the selected reason."""
     queue, params = visit.path_params["queue"], visit.request.query
     reason, source = params.get("reason"), params.get("from", "")
-    found = await visit.get(path_of(queue, "dead-letters"), group_by=grouping(visit))
-    tasks = (await visit.get(path_of(queue, "redrive")))["tasks"]
+    found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit))
+    tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
     preview, may_move = None, visit.may(Right.MANAGE)  # a refused preview would appear in the audit log
     if found["groups"] and may_move and not visit.is_stale:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
             preview = await visit.call(
-                "POST", path_of(queue, "redrive"), {"dry_run": True, **_reason_filter(reason, source, _field(params))}
+                "POST",
+                path_of(queue, "redrive"),
+                {"dry_run": True, **_reason_filter(reason, source, _field(params))},
+                returns=PreviewOut,
             )
     return await visit.render(
         "redrive.html",

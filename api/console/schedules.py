@@ -7,13 +7,18 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.responses import SchedulesOut
 
 SHOWN_MAX = 50
 
 
 async def show(visit: Visit) -> web.Response:
     """List one page of schedules by name."""
-    found = (await visit.get("/v1/schedules", limit=SHOWN_MAX, after=visit.request.query.get("after", "")))["schedules"]
+    found = (
+        await visit.get(
+            "/v1/schedules", returns=SchedulesOut, limit=SHOWN_MAX, after=visit.request.query.get("after", "")
+        )
+    )["schedules"]
     return await visit.render("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
 
 

@@ -9,8 +9,10 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.responses import SearchOut
 
 _MESSAGE_REFERENCE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)
+_NOTHING = SearchOut(queues=[], messages=[], producers=[], consumers=[])
 
 
 async def show(visit: Visit) -> web.Response:
@@ -19,9 +21,9 @@ async def show(visit: Visit) -> web.Response:
     reference = _MESSAGE_REFERENCE.fullmatch(text)
     if reference is not None:  # the message page also works for a message that has left its queue
         return visit.redirect(f"/console/queues/{reference[1]}/messages/{reference[2]}")
-    found = await visit.read_local("/v1/search", text=text) if text else {}
-    messages, queues = found.get("messages", []), found.get("queues", [])
-    others = found.get("producers", []) + found.get("consumers", [])
+    found = await visit.read_local("/v1/search", returns=SearchOut, text=text) if text else _NOTHING
+    messages, queues = found["messages"], found["queues"]
+    others = found["producers"] + found["consumers"]
     if len(messages) == 1 and not (queues or others):
         (one,) = messages
         return visit.redirect(f"/console/queues/{quote(one['queue'], safe='')}/messages/{one['message_id']}")

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from aiohttp import web
 
 from trimaran.api.console.visit import Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.responses import ListedOut, RetriedOut, SummaryOut
 from trimaran.cluster.client.errors import ClusterError
 
+Message = SummaryOut | ListedOut
 SELECTED_MAX = 100
 _FIELD = re.compile(r"m\.([1-9][0-9]{0,14})", re.ASCII)
 """A selected message. In a confirmation, the field's value is the step that was shown for it."""
@@ -21,7 +23,7 @@ class Row(NamedTuple):
     """A selected message. `step` is "redrive", "now" or "delete", or empty if `note` says why it is skipped."""
 
     message_id: int
-    message: dict[str, Any] | None
+    message: SummaryOut | None
     step: str
     note: str = ""
 
@@ -32,15 +34,15 @@ class Result(NamedTuple):
     message_id: int
     status: str
     note: str = ""
-    moved_to: dict[str, Any] | None = None
+    moved_to: RetriedOut | None = None
 
 
-def is_dead_letter(message: dict[str, Any], queue: str) -> bool:
+def is_dead_letter(message: Message, queue: str) -> bool:
     """Whether a message was dead-lettered, in this queue or in another one."""
     return "dead" in message and (message["state"] == "dead" or message["dead"]["queue"] != queue)
 
 
-def why_no_retry(visit: Visit, message: dict[str, Any], queue: str) -> str:
+def why_no_retry(visit: Visit, message: Message, queue: str) -> str:
     """Return why a message cannot be retried; empty if it can."""
     if message["state"] == "leased":
         return "It is leased."
@@ -97,10 +99,13 @@ async def perform(visit: Visit, action: str) -> web.Response:
     return await visit.render("selection_result.html", queue=queue, action=action, results=results)
 
 
-async def _perform(visit: Visit, queue: str, message_id: int, step: str) -> Any:
+async def _perform(visit: Visit, queue: str, message_id: int, step: str) -> RetriedOut | None:
+    """Perform one step, and return the message's new place if it has moved."""
     path, part = path_of(queue, "messages", message_id), str(message_id)
     if step == "redrive":
-        return await visit.call("POST", f"{path}/retry", part=part)
+        return await visit.call("POST", f"{path}/retry", returns=RetriedOut, part=part)
     if step == "now":
-        return await visit.call("PATCH", path, {"delay_ms": 0}, part=part)
-    return await visit.call("DELETE", path, part=part)
+        await visit.call("PATCH", path, {"delay_ms": 0}, part=part)
+    else:
+        await visit.call("DELETE", path, part=part)
+    return None

@@ -13,6 +13,7 @@ from trimaran.api.console.forms import read_number
 from trimaran.api.console.message import DELAYS, read_settings
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.responses import ListedOut, SentOut
 
 TRACE_ATTRIBUTES = frozenset({"traceparent", "tracestate"})
 """Attributes that are not copied, because they would make the copy part of the original's trace."""
@@ -58,7 +59,7 @@ async def post(visit: Visit) -> web.Response:
     message |= {name: value for name in ("key", "group") if (value := form.get(name, original.get(name)))}
     message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _is_positive(form, name)}
     target = _target(queue, original)
-    sent = await visit.call("POST", path_of(target, "messages"), message)
+    sent = await visit.call("POST", path_of(target, "messages"), message, returns=SentOut)
     if form.get("instead") and form.get("like"):
         try:
             await visit.call("DELETE", path_of(queue, "messages", form["like"]))
@@ -70,19 +71,19 @@ async def post(visit: Visit) -> web.Response:
     )
 
 
-async def _original(visit: Visit, queue: str, message_id: str) -> dict[str, Any]:
+async def _original(visit: Visit, queue: str, message_id: str) -> ListedOut:
     if not message_id:
-        return {"body": "", "attributes": {}}
-    message: dict[str, Any] = await visit.get(path_of(queue, "messages", message_id))
+        return ListedOut(body="", attributes={}, message_id=0, state="ready", attempts=0, due=None, timestamp="")
+    message = await visit.get(path_of(queue, "messages", message_id), returns=ListedOut)
     message["attributes"] = {
         name: value for name, value in message["attributes"].items() if name not in TRACE_ATTRIBUTES
     }
     return message
 
 
-def _target(queue: str, original: dict[str, Any]) -> str:
+def _target(queue: str, original: ListedOut) -> str:
     """Return the queue to send to. A copy of a dead letter goes to its source queue, where the consumers are."""
-    return str(original["dead"]["queue"]) if "dead" in original else queue
+    return original["dead"]["queue"] if "dead" in original else queue
 
 
 def _with_lf(body: str | bytes) -> str | bytes:

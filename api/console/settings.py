@@ -19,6 +19,7 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
+from trimaran.api.responses import QueueOut, QueuePutOut
 from trimaran.storage.settings import QueueSettings
 
 _CHANGED = "settings-changed"
@@ -36,10 +37,10 @@ class Difference(NamedTuple):
 
 async def show(visit: Visit) -> web.Response:
     """Show all settings as a form."""
-    return await _show_form(visit, await visit.get(path_of(visit.path_params["queue"])))
+    return await _show_form(visit, await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut))
 
 
-async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | None = None) -> web.Response:
+async def _show_form(visit: Visit, queue: QueueOut, problem: Problem | None = None) -> web.Response:
     current = _texts(queue["settings"])
     typed = current | _edited(visit.form)
     for name in fields.PARTS:
@@ -82,7 +83,7 @@ async def post(visit: Visit) -> web.Response:
         return await _destroy(visit, name)
     if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
         raise too_large(REQUEST_BODY_BYTES_MAX)
-    queue = await visit.get(path_of(name))
+    queue = await visit.get(path_of(name), returns=QueueOut)
     if do == "edit":
         return await _show_form(visit, queue)
     try:
@@ -90,19 +91,19 @@ async def post(visit: Visit) -> web.Response:
         saved = await _save(visit, name, differences) if do == "save" else None
     except Problem as problem:
         if problem.slug == _CHANGED:
-            queue = await visit.get(path_of(name))  # base the next review on the current settings
+            queue = await visit.get(path_of(name), returns=QueueOut)  # base the next review on the current settings
         return await _show_form(visit, queue, problem)
     return await visit.render(
         "settings_diff.html", queue=queue, differences=differences, meanings=_meanings(), saved=saved
     )
 
 
-async def _save(visit: Visit, name: str, differences: list[Difference]) -> Any:
+async def _save(visit: Visit, name: str, differences: list[Difference]) -> QueuePutOut:
     """Set the new values if the old ones are still current, in one atomic step. Raises `Problem`."""
     old = {each.name: fields.value_of(each.name, each.old) for each in differences}
     new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     try:
-        return await visit.call("PATCH", path_of(name), new | {"instead_of": old})
+        return await visit.call("PATCH", path_of(name), new | {"instead_of": old}, returns=QueuePutOut)
     except Problem as problem:
         if problem.slug == _CHANGED:
             raise _changed(f"Another user changed {' or '.join(old) or 'the settings'} in the meantime.") from None
@@ -118,7 +119,7 @@ def _edited(form: dict[str, str]) -> dict[str, str]:
     return {name: form[name] for name in fields.DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
 
 
-def _differences(queue: dict[str, Any], form: dict[str, str]) -> list[Difference]:
+def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     """Return the form's changes. Raises `Problem` if a value is invalid, or another user has changed it."""
     wanted = {name: fields.value_of(name, text) for name, text in _edited(form).items()}
     settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)

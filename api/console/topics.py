@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
 from urllib.parse import quote
 
 from aiohttp import web
 
 from trimaran.api.console.send import read_attributes
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.responses import DryRunOut, SubscriptionsOut, TopicsOut, VerdictOut
 
 SHOWN_MAX = 500
 
 
 async def show_all(visit: Visit) -> web.Response:
     """List the topics by name."""
-    found = (await visit.get("/v1/topics", limit=SHOWN_MAX))["topics"]
+    found = (await visit.get("/v1/topics", returns=TopicsOut, limit=SHOWN_MAX))["topics"]
     return await visit.render("topics.html", topics=found, more=len(found) == SHOWN_MAX)
 
 
@@ -23,14 +23,16 @@ async def show(visit: Visit) -> web.Response:
     """Show a topic's subscriptions, and whether each matches the test message."""
     topic, params = visit.path_params["topic"], visit.request.query
     path = f"/v1/topics/{quote(topic, safe='')}"
-    subscriptions = (await visit.get(f"{path}/subscriptions", limit=SHOWN_MAX))["subscriptions"]
+    subscriptions = (await visit.get(f"{path}/subscriptions", returns=SubscriptionsOut, limit=SHOWN_MAX))[
+        "subscriptions"
+    ]
     sample = {name: params.get(name, "") for name in ("routing_key", "attributes", "body")}
-    verdicts: dict[str, dict[str, Any]] = {}
+    verdicts: dict[str, VerdictOut] = {}
     if params.get("try"):
         message = {"body": sample["body"], "attributes": read_attributes(sample["attributes"])}
         if sample["routing_key"]:
             message["routing_key"] = sample["routing_key"]
-        dry_run = await visit.call("POST", f"{path}/messages?dry_run=true", message)
+        dry_run = await visit.call("POST", f"{path}/messages?dry_run=true", message, returns=DryRunOut)
         verdicts = {each["subscription"]: each for each in dry_run["messages"][0]["subscriptions"]}
     return await visit.render("topic.html", topic=topic, subscriptions=subscriptions, sample=sample, verdicts=verdicts)
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -30,6 +30,7 @@ from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow import SPANS
+from trimaran.api.responses import BrowseOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 
@@ -58,6 +59,7 @@ RIGHTS = web.AppKey("rights", dict)
 _LINK = re.compile(r'((?:href|src|action)=")(?=/)')
 """The start of a link to a path of this node. It cannot match users' text, in which quotes are escaped."""
 _compiled: set[str] = set()
+_R = TypeVar("_R")
 
 
 class Page(NamedTuple):
@@ -77,7 +79,10 @@ class Page(NamedTuple):
 
 
 class Visit:
-    """One request for a page, with access to the API as the visitor. Methods may raise `Problem` and `ClusterError`."""
+    """One request for a page, with access to the API as the visitor. Methods may raise `Problem` and `ClusterError`.
+
+    `returns` is a response's type in `trimaran.api.responses`, against which mypy checks the fields that are read.
+    """
 
     def __init__(self, request: web.Request) -> None:
         self.request = request
@@ -114,35 +119,57 @@ class Visit:
         """The cluster's level. Pages offer nothing that needs a higher one."""
         return self.request.app[CLIENT].status().level
 
-    async def browse(self, queue: str, **params: object) -> Any:
+    async def browse(self, queue: str, **params: object) -> BrowseOut:
         """List a queue's messages. During an upgrade the leader may not know this query, but this node does."""
         read = self.get if self.level >= 8 else self.read_local
-        return await read(path_of(queue, "browse"), **params)
+        return await read(path_of(queue, "browse"), returns=BrowseOut, **params)
 
-    async def get(self, path: str, **params: object) -> Any:
+    async def get(self, path: str, *, returns: type[_R], **params: object) -> _R:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
-        found = await self.get_from_leader(path, **params)
-        return await self.read_local(path, **params) if found is None else found
+        found = await self.get_from_leader(path, returns=returns, **params)
+        return await self.read_local(path, returns=returns, **params) if found is None else found
 
-    async def get_from_leader(self, path: str, **params: object) -> Any:
+    async def get_from_leader(self, path: str, *, returns: type[_R], **params: object) -> _R | None:
         """Read from the API through the leader. Return None if no leader responds."""
         client = self.request.app[CLIENT]
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(LEADER_TIMEOUT_S):
-                    return await self._call("GET", path, params)
+                    response: _R = await self._call("GET", path, params)
+                    return response
         self.is_stale = True
         return None
 
-    async def read_local(self, path: str, **params: object) -> Any:
+    async def read_local(self, path: str, *, returns: type[_R], **params: object) -> _R:
         """Read from the API using this node's own replica."""
-        return await self._call("GET", path, {**params, "consistency": "local"})
+        response: _R = await self._call("GET", path, {**params, "consistency": "local"})
+        return response
 
-    async def call(self, method: str, path: str, document: object = None, *, part: str = "", **headers: str) -> Any:
+    @overload
+    async def call(
+        self, method: str, path: str, document: object = None, *, returns: type[_R], part: str = ""
+    ) -> _R: ...
+
+    @overload
+    async def call(
+        self, method: str, path: str, document: object = None, *, part: str = "", only_new: bool = False
+    ) -> object: ...
+
+    async def call(
+        self,
+        method: str,
+        path: str,
+        document: object = None,
+        *,
+        returns: type = object,
+        part: str = "",
+        only_new: bool = False,
+    ) -> object:
         """Send a request to the API under the form's idempotency key, so that a resubmitted form takes effect once.
 
-        `part` distinguishes several requests for one form.
+        `part` distinguishes several requests for one form. With `only_new`, it does not replace a resource.
         """
+        headers = {"If-None-Match": "*"} if only_new else {}
         if once := self.form.get("once"):
             headers["Idempotency-Key"] = f"{once}-{part}" if part else once
         return await self._call(method, path, {}, document, headers)

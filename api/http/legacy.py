@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
+
+if TYPE_CHECKING:
+    from trimaran.api.responses import ReasonOut
 
 LEGACY_KEYWORD = "x-legacy"
 LEGACY = msgspec.Meta(extra_json_schema={LEGACY_KEYWORD: True})
@@ -17,6 +20,6 @@ LEGACY_PROBLEM_TYPES = {"filter-limit": "selector-limit"}
 """Former problem types, keyed by the current type. A problem has one `type`, so the old one is in `former_type`."""
 
 
-def current_reasons(reasons: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def current_reasons(reasons: list[ReasonOut]) -> list[ReasonOut]:
     """Return the reasons for display, without the duplicates that carry a former code."""
     return [reason for reason in reasons if reason["code"] not in LEGACY_REASONS.values()]

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from aiohttp import web
 
@@ -40,7 +40,7 @@ TABLES_MAX = 16
 """The maximum number of cached tables. Keys with the same queue patterns share one."""
 BUSIEST = 5
 """The number of queues in `Queues.busiest`."""
-STATES = ("ready", "leased", "delayed", "dead")
+STATES: Final = ("ready", "leased", "delayed", "dead")
 _T = TypeVar("_T")
 
 

@@ -25,7 +25,7 @@ def test_cluster_command_explains_a_missing_leader_and_an_unreachable_node(
     class Scripted:
         def __init__(self, url: str) -> None: ...
 
-        def request(self, method: str, path: str) -> Any:
+        def request(self, method: str, path: str, **_: object) -> Any:
             return reported
 
     monkeypatch.setattr(cli_cluster, "Client", Scripted)
@@ -37,7 +37,9 @@ def test_cluster_command_explains_a_missing_leader_and_an_unreachable_node(
 def test_cluster_command_has_an_exit_code_for_every_problem(monkeypatch: pytest.MonkeyPatch) -> None:
     status = Status("n1", [NodeStatus("n1", "a:1", True)], [ShardStatus(0, "n1", 1, 1, 1, None)])
     reported = msgspec.to_builtins(status) | {"warnings": []}
-    monkeypatch.setattr(cli_cluster, "Client", lambda url: SimpleNamespace(request=lambda method, path: reported))
+    monkeypatch.setattr(
+        cli_cluster, "Client", lambda url: SimpleNamespace(request=lambda method, path, returns: reported)
+    )
     assert run(["cluster"]) == 0
     reported["warnings"] = ["the disk of n1 is full"]
     assert run(["cluster"]) == 1

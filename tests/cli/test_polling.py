@@ -13,7 +13,7 @@ SHOW = "GET /v1/queues/dead/redrive/1"
 @pytest.fixture
 def node(monkeypatch, capsys):
     node = Node(capsys)
-    monkeypatch.setattr(Client, "request", lambda _, *request: node.request(*request))
+    monkeypatch.setattr(Client, "request", lambda _, *request, **options: node.request(*request))
     monkeypatch.setattr(polling, "time", node)
     return node
 

@@ -29,7 +29,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
     class Scripted:
         def __init__(self, url: str) -> None: ...
 
-        def request(self, method: str, path: str) -> dict[str, Any]:
+        def request(self, method: str, path: str, **_: object) -> dict[str, Any]:
             if method == "POST":
                 return {"asked_ms": REQUESTED_MS}
             if isinstance(nodes := reported.pop(0), Unavailable):
@@ -121,7 +121,7 @@ def test_scrub_waits_for_each_shard_by_its_own_clock_and_names_the_shard(
     started = {"shards": [{"shard": 1, "asked_ms": 5000}], "failures": [{"shard": 2, "cause": "no leader is known"}]}
     found = cluster(5000, disagreement="all differ", ailing={"n2.1.7": "a bad page"})
     responses = [cluster(0), {"asked_ms": REQUESTED_MS, **started}, cluster(4999), found]
-    monkeypatch.setattr(cli_scrub.Client, "request", lambda *_: responses.pop(0))
+    monkeypatch.setattr(cli_scrub.Client, "request", lambda *_, **options: responses.pop(0))
     monkeypatch.setattr(polling, "POLL_S", 0)
     assert run(["scrub"]) == 1
     output = capsys.readouterr()
@@ -141,7 +141,7 @@ def test_scrub_repeats_a_request_that_a_replica_may_have_missed(
 ) -> None:
     calls: list[str] = []
 
-    def request(client: object, method: str, path: str) -> dict[str, Any]:
+    def request(client: object, method: str, path: str, **_: object) -> dict[str, Any]:
         calls.append(method)
         posts = calls.count("POST")
         assert len(calls) < 100, "the command waits for a pass that never comes"

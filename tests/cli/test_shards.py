@@ -29,7 +29,7 @@ class Node:
     def __init__(self, capsys):
         self.answers, self.requests, self.now_s, self._capsys = {}, [], 0.0, capsys
 
-    def request(self, method, path, content=None):
+    def request(self, method, path, content=None, returns=object):
         route = f"{method} {path.partition('?')[0]}"
         self.requests.append((route, content))
         assert len(self.requests) < 1000, "the command does not end"

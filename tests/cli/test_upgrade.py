@@ -30,7 +30,7 @@ class Script:
     def __init__(self):
         self.answers, self.writes, self.now_s = [], [], 0.0
 
-    def request(self, method, path, content=None):
+    def request(self, method, path, content=None, returns=object):
         if method != "GET":
             self.writes.append((method, path, content))
             return content

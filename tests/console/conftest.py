@@ -5,9 +5,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.api.conftest import always_read, recorded
+from tests.api.declared_types import declared_types
 from tests.console import browser
 
-__all__ = ["always_read", "recorded"]
+__all__ = ["always_read", "declared_types", "recorded"]
 
 
 @pytest.fixture(scope="module")

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from docs.generate import responses
 from docs.generate.metrics import LEGACY_METRICS
 from docs.generate.operator_examples import OPERATOR_EXAMPLES
 from docs.generate.pages import DIRECTORY, PAGES, render
@@ -18,6 +19,11 @@ from trimaran.node.config import LEGACY_SETTINGS, RENAMED_SETTINGS
 def test_reference_page_is_current(name):
     committed = (DIRECTORY / name).read_text(encoding="utf-8")
     assert committed.splitlines() == render(name).splitlines(), f"docs/reference/{name} is stale: run `make reference`"
+
+
+def test_response_types_are_current():
+    committed = responses.FILE.read_text(encoding="utf-8")
+    assert committed.splitlines() == responses.render().splitlines(), "api/responses.py is stale: run `make reference`"
 
 
 def test_reference_lists_no_former_names():

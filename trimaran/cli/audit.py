@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 from cyclopts import Parameter, validators
 
+from trimaran.api.responses import AuditedChangeOut, AuditOut, DetailOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, print_table
 
@@ -27,7 +28,7 @@ def audit(
     trimaran audit --json | jq '.changes[] | select(.refusal != "")'
     ```
     """
-    response = Client(url).request("GET", f"/v1/audit?limit={max_}")
+    response = Client(url).request("GET", f"/v1/audit?limit={max_}", returns=AuditOut)
     if json:
         print_json(response)
     elif not response["changes"]:
@@ -39,7 +40,7 @@ def audit(
     return Exit.DONE
 
 
-def _row(change: dict[str, Any]) -> list[str]:
+def _row(change: AuditedChangeOut) -> list[str]:
     times = f", {change['times']:,} times" if change["times"] > 1 else ""
     when = change["timestamp"][:19].replace("T", " ")
     where = f"{change['address']} at {change['node']}"
@@ -48,7 +49,7 @@ def _row(change: dict[str, Any]) -> list[str]:
     return [when, key, where, f"{change['what']} {change['on']}{times}", change["refusal"] or "done", details]
 
 
-def _detail(detail: dict[str, Any]) -> str:
+def _detail(detail: DetailOut) -> str:
     name, old, new = detail["name"], detail["old"], detail["new"]
     if new is None:
         return f"{name} was {old}"

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from math import inf
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import quote
 
 from cyclopts import App, Parameter
 
+from trimaran.api.responses import NodeStatus, Status
 from trimaran.cli.backup.cluster_state import forget_backups, resume
 from trimaran.cli.resync import resync
 from trimaran.cli.shards.change import move_replicas
@@ -70,7 +71,7 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: a node is unreachable, there is no leader, or there is a warning.
     """
-    response = Client(url).request("GET", "/v1/cluster")
+    response = Client(url).request("GET", "/v1/cluster", returns=Status)
     nodes, shards = response["nodes"], response["shards"]
     if json:
         print_json(response)
@@ -180,7 +181,7 @@ def replace(
     ```
     """
     client = Client(url)
-    names = {node["name"] for node in client.request("GET", "/v1/cluster")["nodes"]}
+    names = {node["name"] for node in client.request("GET", "/v1/cluster", returns=Status)["nodes"]}
     if old not in names and new not in names:
         raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
     response = _add(client, new, address, timeout_s)
@@ -192,14 +193,14 @@ def replace(
     return Exit.DONE
 
 
-def _add(client: Client, name: str, address: str, timeout_s: int) -> dict[str, Any]:
+def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:
     """Add a node, and return the cluster's status once it has joined."""
     client.request("PUT", _path(name), {"address": address})
     remedy = f"{name} finishes joining automatically once it has caught up."
     poller, needed_index = Poller(client, remedy, timeout_s, outage_s=inf), 0
-    responses = poller.responses("GET", "/v1/cluster")
+    responses = poller.responses("GET", "/v1/cluster", returns=Status)
     while True:
-        response: dict[str, Any] = next(responses)
+        response = next(responses)
         node = next((node for node in response["nodes"] if node["name"] == name), None)
         if node is not None:
             # Under load, a learner may never hold the very latest entry in a report.
@@ -212,14 +213,14 @@ def _add(client: Client, name: str, address: str, timeout_s: int) -> dict[str, A
         poller.report(f"{name} {state}")
 
 
-def _is_permanent_learner(response: dict[str, Any], node: dict[str, Any], needed_index: int) -> bool:
+def _is_permanent_learner(response: Status, node: NodeStatus, needed_index: int) -> bool:
     """Whether a learner has caught up, but will not be promoted because there are enough voters."""
     voters = sum(each["role"] == "voter" for each in response["nodes"])
     has_space = node["trouble"] is None
     return bool(voters >= VOTERS_MAX and is_ready(node) and has_space and (node["held_index"] or 0) >= needed_index)
 
 
-def _state(response: dict[str, Any], node: dict[str, Any]) -> str:
+def _state(response: Status, node: NodeStatus) -> str:
     if not node["reachable"]:
         return (
             f"is not reachable: start it at {node['address']}, with --peers listing itself and the members; "
@@ -228,7 +229,7 @@ def _state(response: dict[str, Any], node: dict[str, Any]) -> str:
     return f"is catching up: {_progress(response, node)}"
 
 
-def _log_state(response: dict[str, Any], node: dict[str, Any]) -> str:
+def _log_state(response: Status, node: NodeStatus) -> str:
     """Describe a member's progress. It is in sync only if it is ready, and so are its replicas of data shards."""
     progress = _progress(response, node)
     unready = [
@@ -242,7 +243,7 @@ def _log_state(response: dict[str, Any], node: dict[str, Any]) -> str:
     return "not ready" if unready[0] == "0" else f"not ready in shard {', '.join(unready)}"
 
 
-def _progress(response: dict[str, Any], node: dict[str, Any]) -> str:
+def _progress(response: Status, node: NodeStatus) -> str:
     """Describe how far a member has caught up, according to the leader."""
     if node["copy_percent"] is not None:
         return f"snapshot {node['copy_percent']} %"

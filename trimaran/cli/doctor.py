@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from trimaran.api.responses import ProblemsOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, printable
 
@@ -16,7 +17,7 @@ def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: there is a problem that is more severe than a note.
     """
-    response = Client(url).request("GET", "/v1/problems")
+    response = Client(url).request("GET", "/v1/problems", returns=ProblemsOut)
     problems = response["problems"]
     if json:
         print_json(response)

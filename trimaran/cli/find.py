@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Final
 from urllib.parse import urlencode
 
 from cyclopts import Parameter
 
+from trimaran.api.responses import FoundMessageOut, SearchOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_table, printable
 
@@ -35,14 +36,14 @@ def find(
     """
     if queue is not None:
         return _find_content(Client(url), queue, text, after, json=json)
-    found = Client(url).request("GET", f"/v1/search?{urlencode({'text': text})}")
+    found = Client(url).request("GET", f"/v1/search?{urlencode({'text': text})}", returns=SearchOut)
     if json:
         print_json(found)
     elif not any(found.values()):
         print_line(f"no match for {printable(text)}")
     else:
         if found["messages"]:
-            columns = ("queue", "message_id", "state", "by", "timestamp")
+            columns: Final = ("queue", "message_id", "state", "by", "timestamp")
             rows = ([each[column] for column in columns] for each in found["messages"])
             print_table(columns, rows, numbers=("message_id",))
         for kind in ("queues", "producers", "consumers"):
@@ -52,12 +53,14 @@ def find(
 
 
 def _find_content(client: Client, queue: str, text: str, after: int, *, json: bool) -> int:
-    messages: list[dict[str, Any]] = []
-    found: dict[str, Any] = {"after": after}
-    while "after" in found and len(messages) < MATCHES_MAX:
-        params = {"text": text, "queue": queue, "after": found["after"]}
-        found = client.request("GET", f"/v1/search?{urlencode(params)}")
+    messages: list[FoundMessageOut] = []
+    while True:
+        params = {"text": text, "queue": queue, "after": after}
+        found = client.request("GET", f"/v1/search?{urlencode(params)}", returns=SearchOut)
         messages += found["messages"]
+        if "after" not in found or len(messages) >= MATCHES_MAX:
+            break
+        after = found["after"]
     if json:
         print_json(found | {"messages": messages})
     elif messages:

@@ -7,10 +7,11 @@ import socket
 import sys
 import time
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypedDict
 
 from cyclopts import App, Parameter
 
+from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
@@ -33,6 +34,16 @@ Save = Annotated[bool, Parameter(name="--save", help="Save the key for this user
 Force = Annotated[bool, Parameter(help="With --save: replace an already saved key.")]
 RESET_WAIT_S = 15.0
 """How long `keys reset` waits for a running node to process its request."""
+
+
+class _NewKey(TypedDict):
+    """The fields that a key has whether a node created it or `keys reset` did."""
+
+    id: str
+    secret: str
+    roles: list[str]
+    queues: list[str]
+
 
 keys = App(
     name="keys",
@@ -58,7 +69,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran keys list
     ```
     """
-    response = Client(url).request("GET", "/v1/keys")
+    response = Client(url).request("GET", "/v1/keys", returns=KeysOut)
     if json:
         print_json(response)
     elif not response["keys"]:
@@ -94,7 +105,7 @@ def create(
     if save_:
         check_can_save(force=force)
     params: dict[str, Any] = {"roles": list(role), "note": note} | ({"queues": list(queues)} if queues else {})
-    _deliver(Client(url).request("POST", "/v1/keys", params), save_, force, json)
+    _deliver(Client(url).request("POST", "/v1/keys", params, returns=CreatedKeyOut), save_, force, json)
     return Exit.DONE
 
 
@@ -106,7 +117,7 @@ def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran keys show TRIABCDEFGHIJKLMNOPQ
     ```
     """
-    response = Client(url).request("GET", path_of("key", key))
+    response = Client(url).request("GET", path_of("key", key), returns=KeyOut)
     print_json(response) if json else _print_keys([response])
     return Exit.DONE
 
@@ -229,7 +240,7 @@ def _is_running(data: Path) -> bool:
         os.close(descriptor)
 
 
-def _deliver(created: dict[str, Any], save_: bool, force: bool, json: bool) -> None:
+def _deliver(created: _NewKey, save_: bool, force: bool, json: bool) -> None:
     """Print a new key, and only then save it: if saving fails, the secret is not lost."""
     print_json(created) if json else _print_created(created)
     if save_:
@@ -238,7 +249,7 @@ def _deliver(created: dict[str, Any], save_: bool, force: bool, json: bool) -> N
             print_line(f"It was saved in {path}, where every command of this user finds it.")
 
 
-def _print_keys(found: list[dict[str, Any]]) -> None:
+def _print_keys(found: list[KeyOut]) -> None:
     columns = ("id", "roles", "queues", "note", "created", "last used")
     rows = (
         (
@@ -254,7 +265,7 @@ def _print_keys(found: list[dict[str, Any]]) -> None:
     print_table(columns, rows)
 
 
-def _print_created(created: dict[str, Any]) -> None:
+def _print_created(created: _NewKey) -> None:
     print_line(
         f"created a key: {' and '.join(created['roles'])} for {', '.join(created['queues'])}. Save its secret now."
     )

@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 from cyclopts import App, Parameter, validators
 
 from trimaran.api.http.legacy import current_reasons
+from trimaran.api.responses import CompletionOut, FateOut, HistoryOut, ListedOut, PageOut, ReasonsOut, RetriedOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import read_attribute, show_message
 from trimaran.cli.terminal.output import (
@@ -67,7 +68,9 @@ def list_(
         params: dict[str, Any] = {"after": after, "limit": min(max_ - found, BATCH_MESSAGES_MAX)}
         if key is not None:
             params["key"] = key
-        page = client.request("GET", f"{path_of('queue', queue, 'messages')}?{urlencode(params)}")["messages"]
+        page = client.request("GET", f"{path_of('queue', queue, 'messages')}?{urlencode(params)}", returns=PageOut)[
+            "messages"
+        ]
         if not page:
             break
         for each in page:
@@ -88,7 +91,7 @@ def get(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
     trimaran message get orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id))
+    response = Client(url).request("GET", _path(queue, message_id), returns=ListedOut)
     print_json(response) if json else _show(response)
     return Exit.DONE
 
@@ -154,7 +157,7 @@ def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json
     trimaran message retry orders-dead 7
     ```
     """
-    response = Client(url).request("POST", _path(queue, message_id, "retry"))
+    response = Client(url).request("POST", _path(queue, message_id, "retry"), returns=RetriedOut)
     where = f"message {response['message_id']} of {printable(response['queue'])}"
     print_json(response) if json else print_line(
         f"retried message {message_id} of {printable(queue)}: it is now {where}"
@@ -189,7 +192,7 @@ def await_(
         params: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
         wait_ms = min(left_ms, WAIT_MS_MAX)
         path = f"{path_of('queue', queue, 'await')}?{urlencode(params | {'wait_ms': wait_ms})}"
-        result = client.request("GET", path)
+        result = client.request("GET", path, returns=CompletionOut)
         message_id, left_ms = result["message_id"], left_ms - wait_ms
         has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
@@ -197,10 +200,10 @@ def await_(
     if json:
         print_json(result)
         return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
-    fate = result.get("fate", {})
+    fate = result.get("fate") or FateOut(event=result["state"])
     reason = result.get("reason") or fate.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
-    print_line(f"message {message_id} is {fate.get('event', result['state'])}{why}")
+    print_line(f"message {message_id} is {fate['event']}{why}")
     if "note" in result:
         print_line(f"  {printable(result['note'])}")
     return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
@@ -214,7 +217,7 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
     trimaran message history orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id, "history"))
+    response = Client(url).request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
     if json:
         print_json(response)
         return Exit.DONE
@@ -237,7 +240,7 @@ def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
     trimaran message why orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id, "why"))
+    response = Client(url).request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
     if json:
         print_json(response)
         return Exit.DONE
@@ -255,7 +258,7 @@ def _path(queue: str, message_id: int, *rest: str) -> str:
     return path_of("queue", queue, "messages", str(message_id), *rest)
 
 
-def _show(result: dict[str, Any]) -> None:
+def _show(result: ListedOut) -> None:
     due = f" until {result['due']}" if result["due"] else ""
     consumer = f" by {printable(result['consumer'])}" if result["state"] == "leased" and "consumer" in result else ""
     state = f"{result['state']}{consumer}{due}"

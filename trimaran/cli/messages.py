@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 from cyclopts import Parameter, validators
 
 from trimaran.api.input.text import nonblank_lines
+from trimaran.api.responses import DeliveredOut, ReceivedOut, ResultsOut, SentOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_file, read_text
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body, show_message
@@ -105,7 +106,7 @@ def send(
     client, sent = Client(url), 0
     for batch in _batches(bodies):
         messages = [as_message(item) | options for item in batch]
-        response = client.request("POST", path_of("queue", queue, "messages"), {"messages": messages})
+        response = client.request("POST", path_of("queue", queue, "messages"), {"messages": messages}, returns=SentOut)
         sent += len(response["messages"])
         for message in response["messages"] if json else ():
             print_json(message)
@@ -153,10 +154,12 @@ def receive(
         params["consumer"] = consumer
     if filter_ is not None:
         params |= {"filter": json_option("--filter", filter_), "filter_on": filter_on}
-    messages: list[Any] = []
+    messages: list[DeliveredOut] = []
     while not messages:
         wait_ms = min(left_ms, WAIT_MS_MAX)
-        response = client.request("POST", path_of("queue", queue, "receive"), {**params, "wait_ms": wait_ms})
+        response = client.request(
+            "POST", path_of("queue", queue, "receive"), {**params, "wait_ms": wait_ms}, returns=ReceivedOut
+        )
         messages, left_ms = response["messages"], left_ms - wait_ms
         if not messages and left_ms <= 0:
             if response.get("indexing"):
@@ -168,7 +171,7 @@ def receive(
     # A response is also limited in bytes, so keep receiving until there are enough messages or none is left.
     while len(messages) < max_:
         more = {**params, "max": min(max_ - len(messages), BATCH_MESSAGES_MAX), "wait_ms": 0}
-        response = client.request("POST", path_of("queue", queue, "receive"), more)
+        response = client.request("POST", path_of("queue", queue, "receive"), more, returns=ReceivedOut)
         if not response["messages"]:
             break
         messages += response["messages"]
@@ -262,7 +265,7 @@ def _settle(
     receipts, settled, failed = list(receipts), 0, 0
     for start in range(0, len(receipts), BATCH_MESSAGES_MAX):
         params = {"receipts": receipts[start : start + BATCH_MESSAGES_MAX]} | (more or {})
-        for result in client.request("POST", path_of("queue", queue, verb), params)["results"]:
+        for result in client.request("POST", path_of("queue", queue, verb), params, returns=ResultsOut)["results"]:
             if json:
                 print_json(result)
             if result["status"] == done:
@@ -296,7 +299,7 @@ def _batches(bodies: list[bytes]) -> Iterable[list[bytes]]:
     yield batch
 
 
-def _show(message: dict[str, Any], *, with_receipt: bool) -> None:
+def _show(message: DeliveredOut, *, with_receipt: bool) -> None:
     print_line(f"message {message['message_id']}, attempt {message['attempt']}, sent {message['timestamp']}")
     show_message(message)
     if with_receipt:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json as json_module
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
 from trimaran.api.input.queue_settings import parse_queue_setting
+from trimaran.api.responses import PurgedOut, QueueOut, QueuePutOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -50,7 +51,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran queues list --json | jq -r '.queues[].queue'
     ```
     """
-    found = Client(url).pages("/v1/queues", "queue")
+    found = Client(url).pages("/v1/queues", "queue", returns=QueueOut)
     if json:
         print_json({"queues": found})
     elif not found:
@@ -95,7 +96,7 @@ def create(
     settings |= dict(_setting(text) for text in set_)
     client = Client(url)
     try:
-        response = client.request("PUT", path_of("queue", queue), settings, only_new=True)
+        response = client.request("PUT", path_of("queue", queue), settings, returns=QueuePutOut, only_new=True)
     except Refused as refused:
         if refused.slug != "queue-exists":
             raise
@@ -105,22 +106,22 @@ def create(
     return Exit.DONE
 
 
-def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, may_change: bool) -> dict[str, Any]:
+def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, may_change: bool) -> QueuePutOut:
     """Give an existing queue these settings, and return it. Raises `CommandError` if that needs a forbidden change."""
-    existing: dict[str, Any] = client.request("GET", path_of("queue", queue))
+    existing = client.request("GET", path_of("queue", queue), returns=QueueOut)
     differing = [name for name, value in settings.items() if existing["settings"].get(name) != value]
     if not differing:
-        return existing | {"changed": False}
+        return cast("QueuePutOut", {**existing, "changed": False})
     if not may_change:
         wanted = " ".join(f"{name}={json_module.dumps(settings[name])}" for name in differing)
         raise CommandError(
             f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
             f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
         )
-    updated: dict[str, Any] = client.request("PATCH", path_of("queue", queue), settings)
+    updated = client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
     if updated["changed"]:
         print_stderr(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
-    return existing | updated
+    return cast("QueuePutOut", {**existing, **updated})
 
 
 @queues.command(name="set")
@@ -139,7 +140,9 @@ def set_settings(
     trimaran queues set orders lease_ms=1m dead_letter_queue=dead
     ```
     """
-    response = Client(url).request("PATCH", path_of("queue", queue), dict(_setting(text) for text in settings))
+    response = Client(url).request(
+        "PATCH", path_of("queue", queue), dict(_setting(text) for text in settings), returns=QueuePutOut
+    )
     if json:
         print_json(response)
     else:
@@ -156,7 +159,7 @@ def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran queues show orders
     ```
     """
-    response = Client(url).request("GET", path_of("queue", queue))
+    response = Client(url).request("GET", path_of("queue", queue), returns=QueueOut)
     if json:
         print_json(response)
     else:
@@ -172,7 +175,7 @@ def pause(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
     trimaran queues pause orders
     ```
     """
-    response = Client(url).request("POST", path_of("queue", queue, "pause"), {})
+    response = Client(url).request("POST", path_of("queue", queue, "pause"), {}, returns=QueuePutOut)
     print_json(response) if json else print_line(f"queue {printable(queue)} is paused")
     return Exit.DONE
 
@@ -185,7 +188,7 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
     trimaran queues resume orders
     ```
     """
-    response = Client(url).request("POST", path_of("queue", queue, "resume"), {})
+    response = Client(url).request("POST", path_of("queue", queue, "resume"), {}, returns=QueuePutOut)
     state = "is resumed" if response["changed"] else "was not paused"
     print_json(response) if json else print_line(f"queue {printable(queue)} {state}")
     return Exit.DONE
@@ -207,7 +210,7 @@ def purge(
     ```
     """
     _confirm(yes, f"every message of {queue} will be lost")
-    response = Client(url).request("POST", path_of("queue", queue, "purge"), {})
+    response = Client(url).request("POST", path_of("queue", queue, "purge"), {}, returns=PurgedOut)
     print_json(response) if json else print_line(f"queue {printable(queue)} is empty")
     return Exit.DONE
 
@@ -248,7 +251,7 @@ def _confirm(yes: bool, what: str) -> None:
         raise UsageError(f"{what}: add --yes to confirm")
 
 
-def _warn(response: dict[str, Any]) -> None:
+def _warn(response: QueuePutOut) -> None:
     """Print the node's warnings about a queue's settings."""
     for warning in response.get("warnings", ()):
         print_stderr(f"trimaran: {printable(warning)}")

@@ -7,6 +7,7 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from trimaran.api.input.values import parse_size
+from trimaran.api.responses import QuotaOut, QuotaPutOut, QuotasOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, print_table
 
@@ -35,7 +36,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran quotas list
     ```
     """
-    response = Client(url).request("GET", "/v1/quotas")
+    response = Client(url).request("GET", "/v1/quotas", returns=QuotasOut)
     if json:
         print_json(response)
     elif not response["quotas"]:
@@ -46,7 +47,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     return Exit.DONE
 
 
-def _cell(result: dict[str, dict[str, int]], column: str) -> str:
+def _cell(result: QuotaOut, column: str) -> str:
     limit, used = result["limits"].get(column), result["used"].get(column)
     if limit is None:
         return "" if used is None else f"{used:,}"
@@ -79,7 +80,9 @@ def set_(
     except ValueError as error:
         raise UsageError(f"--stored-bytes: {error}") from None
     limits = (queues, topics, schedules, registrations, size, requests_per_s)
-    response = Client(url).request("PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)))
+    response = Client(url).request(
+        "PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)), returns=QuotaPutOut
+    )
     print_json(response) if json else print_line(f"{pattern} has a quota")
     return Exit.DONE
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from cyclopts import App, Parameter, validators
 
+from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -53,9 +54,9 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
     ```
     """
     client, path, after = Client(url), path_of("queue", queue, "dead-letters"), 0
-    groups: dict[tuple[str, str], dict[str, Any]] = {}
+    groups: dict[tuple[str, str], DeadGroupOut] = {}
     while True:
-        response = client.request("GET", f"{path}?group_by=reason&after={after}")
+        response = client.request("GET", f"{path}?group_by=reason&after={after}", returns=DeadLettersOut)
         for group in response["groups"]:
             key = (group["reason"], group["queue"])
             groups[key] = _joined(groups[key], group) if key in groups else group
@@ -70,7 +71,7 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
         print_line(f"queue {printable(queue)} has no dead letters")
         _suggest_other_places(client, queue)
     else:
-        columns = ("count", "queue", "reason", "last_given_up")
+        columns: Final = ("count", "queue", "reason", "last_given_up")
         headings = (*columns[:-1], "latest")
         print_table(headings, ([group[column] for column in columns] for group in by_count), numbers=("count",))
     return Exit.DONE
@@ -117,7 +118,12 @@ def start(
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
         return _preview(client, queue, params, json=json)
-    return _report(client, client.request("POST", path_of("queue", queue, "redrive"), params), wait=wait, json=json)
+    return _report(
+        client,
+        client.request("POST", path_of("queue", queue, "redrive"), params, returns=RedriveOut),
+        wait=wait,
+        json=json,
+    )
 
 
 @redrive.command(name="list")
@@ -128,13 +134,13 @@ def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
     trimaran redrive list orders-dead
     ```
     """
-    response = Client(url).request("GET", path_of("queue", queue, "redrive"))
+    response = Client(url).request("GET", path_of("queue", queue, "redrive"), returns=RedrivesOut)
     if json:
         print_json(response)
     elif not response["tasks"]:
         print_line(f"queue {printable(queue)} was never redriven")
     else:
-        columns = ("task", "state", "moved", "looked", "messages", "started")
+        columns: Final = ("task", "state", "moved", "looked", "messages", "started")
         rows = ([task[column] for column in columns] for task in response["tasks"])
         headings = ("task", "state", "moved", "scanned", "messages", "started")
         print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"))
@@ -150,7 +156,12 @@ def show(queue: Queue, task: Task, /, *, wait: Wait = False, url: Url = DEFAULT_
     ```
     """
     client = Client(url)
-    return _report(client, client.request("GET", path_of("queue", queue, "redrive", str(task))), wait=wait, json=json)
+    return _report(
+        client,
+        client.request("GET", path_of("queue", queue, "redrive", str(task)), returns=RedriveOut),
+        wait=wait,
+        json=json,
+    )
 
 
 @redrive.command
@@ -163,7 +174,10 @@ def cancel(queue: Queue, task: Task, /, *, url: Url = DEFAULT_URL, json: Json = 
     """
     client = Client(url)
     return _report(
-        client, client.request("DELETE", path_of("queue", queue, "redrive", str(task))), wait=False, json=json
+        client,
+        client.request("DELETE", path_of("queue", queue, "redrive", str(task)), returns=RedriveOut),
+        wait=False,
+        json=json,
     )
 
 
@@ -185,7 +199,9 @@ def undo(
     ```
     """
     client = Client(url)
-    started = client.request("POST", path_of("queue", queue, "redrive", str(task), "undo"), _rate(per_second))
+    started = client.request(
+        "POST", path_of("queue", queue, "redrive", str(task), "undo"), _rate(per_second), returns=RedriveOut
+    )
     return _report(client, started, wait=wait, json=json)
 
 
@@ -195,7 +211,7 @@ def _rate(per_second: int | None) -> dict[str, Any]:
 
 def _suggest_other_places(client: Client, queue: str) -> None:
     """For a queue without dead letters, print where they may be, or which other messages it holds."""
-    info = client.request("GET", path_of("queue", queue))
+    info = client.request("GET", path_of("queue", queue), returns=QueueOut)
     if target := info["settings"].get("dead_letter_queue"):
         print_line(f"They move to its dead-letter queue: trimaran redrive reasons {target}")
     elif others := info["ready"] + info["leased"] + info["delayed"]:
@@ -205,7 +221,12 @@ def _suggest_other_places(client: Client, queue: str) -> None:
 def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
     """Suggest --reason-prefix if `reason` is only the start of the reasons on the first page of dead letters."""
     try:
-        known = [group["reason"] for group in client.request("GET", path_of("queue", queue, "dead-letters"))["groups"]]
+        known = [
+            group["reason"]
+            for group in client.request("GET", path_of("queue", queue, "dead-letters"), returns=DeadLettersOut)[
+                "groups"
+            ]
+        ]
     except CommandError:
         return  # the redrive request that follows reports the error
     if reason not in known and (longer := next((each for each in known if each.startswith(reason)), None)):
@@ -227,7 +248,7 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
     held, after = 0, 0
     while True:
         response = client.request(
-            "POST", path_of("queue", queue, "redrive"), params | {"dry_run": True, "after": after}
+            "POST", path_of("queue", queue, "redrive"), params | {"dry_run": True, "after": after}, returns=PreviewOut
         )
         for name, count in response["destinations"].items():
             destinations[name] = destinations.get(name, 0) + count
@@ -247,7 +268,7 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
     return Exit.DONE
 
 
-def _report(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> int:
+def _report(client: Client, task: RedriveOut, *, wait: bool, json: bool) -> int:
     if wait:
         task = _wait(client, task)
     if json:
@@ -262,18 +283,18 @@ def _report(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> 
     return Exit.FAILED if wait and task["state"] != "done" else Exit.DONE
 
 
-def _wait(client: Client, task: dict[str, Any]) -> dict[str, Any]:
+def _wait(client: Client, task: RedriveOut) -> RedriveOut:
     """Print a task's progress until it has ended, and return its final state."""
     queue, number = task["queue"], task["task"]
     poller = Poller(client, f"The task continues. Follow it with: trimaran redrive show {queue} {number} --wait")
-    responses = poller.responses("GET", path_of("queue", queue, "redrive", str(number)))
+    responses = poller.responses("GET", path_of("queue", queue, "redrive", str(number)), returns=RedriveOut)
     while task["state"] == "running":
         poller.report(f"moved {task['moved']:,}; scanned {task['looked']:,} of {task['messages']:,}")
         task = next(responses)
     return task
 
 
-def _joined(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
+def _joined(one: DeadGroupOut, other: DeadGroupOut) -> DeadGroupOut:
     """Merge a group's counts from two pages. `other` is from the later page."""
     first, last = min(one["first_given_up"], other["first_given_up"]), max(one["last_given_up"], other["last_given_up"])
     count = one["count"] + other["count"]

@@ -6,6 +6,7 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
+from trimaran.api.responses import RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_table, printable
 
@@ -28,7 +29,7 @@ def _commands(kind: str) -> App:
     )
 
     def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
-        found = Client(url).pages(f"/v1/{kind}s", "id")
+        found = Client(url).pages(f"/v1/{kind}s", "id", returns=RegistrationOut)
         if json:
             print_json({f"{kind}s": found})
         elif not found:
@@ -43,7 +44,9 @@ def _commands(kind: str) -> App:
     def register(
         client_id: Id, /, *, name: Name = "", type_: Type = "", url: Url = DEFAULT_URL, json: Json = False
     ) -> int:
-        response = Client(url).request("PUT", path_of(kind, client_id), {"name": name, "type": type_})
+        response = Client(url).request(
+            "PUT", path_of(kind, client_id), {"name": name, "type": type_}, returns=RegistrationPutOut
+        )
         print_json(response) if json else print_line(f"{kind} {printable(client_id)} is registered")
         return Exit.DONE
 

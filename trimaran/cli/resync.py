@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.api.responses import NodeStatus, ResyncOut, Status
 from trimaran.cli.scrub import scrub
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, printable
@@ -35,7 +36,7 @@ def resync(
     ```
     """
     client = Client(url)
-    before = client.request("GET", "/v1/cluster")
+    before = client.request("GET", "/v1/cluster", returns=Status)
     if shard not in (shards := replicas_by_shard(before)):
         raise CommandError(f"there is no shard {shard}: name one of {', '.join(map(str, shards))}")
     source = source or leader_of(before, shard) or ""
@@ -44,12 +45,12 @@ def resync(
     others = f"All other replicas of shard {shard}" if shard else "All other nodes"
     confirm(f"{others} will take the state of {printable(source)}. Messages that only they hold are lost.", yes=yes)
     body = {"source": source} | ({"shard": shard} if shard else {})
-    nodes = client.request("POST", "/v1/cluster/resync", body)["nodes"]
+    nodes = client.request("POST", "/v1/cluster/resync", body, returns=ResyncOut)["nodes"]
     _wait_for_repairs(client, shard, {name: _repairs(shards[shard]).get(name, 0) for name in nodes}, timeout_s)
     return scrub(timeout_s=timeout_s, url=url, json=json)
 
 
-def _repairs(replicas: list[dict[str, Any]]) -> dict[str, int]:
+def _repairs(replicas: list[NodeStatus]) -> dict[str, int]:
     """Count, by node, the repairs since it started."""
     return {node["name"]: node["scrub"]["repairs"] for node in replicas if node["scrub"]}
 
@@ -57,7 +58,7 @@ def _repairs(replicas: list[dict[str, Any]]) -> dict[str, int]:
 def _wait_for_repairs(client: Client, shard: int, repairs_before: dict[str, int], timeout_s: int) -> None:
     """Wait until each of these nodes has completed another repair, and is ready."""
     poller = Poller(client, "The resync continues if the cluster is running. Watch: trimaran cluster.", timeout_s)
-    for cluster in poller.responses("GET", "/v1/cluster"):
+    for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
         replicas = replicas_by_shard(cluster).get(shard, [])
         ready = {node["name"] for node in replicas if node["reachable"] and node["trouble"] is None}
         repairs = _repairs(replicas)

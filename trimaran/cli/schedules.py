@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
 
+from trimaran.api.responses import ScheduleOut, SchedulePutOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -45,7 +46,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran schedules list
     ```
     """
-    found = Client(url).pages("/v1/schedules", "schedule")
+    found = Client(url).pages("/v1/schedules", "schedule", returns=ScheduleOut)
     if json:
         print_json({"schedules": found})
     elif not found:
@@ -97,7 +98,7 @@ def put(
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
     params: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
     params |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
-    return _print_next(Client(url).request("PUT", path_of("schedule", name), params), json=json)
+    return _print_next(Client(url).request("PUT", path_of("schedule", name), params, returns=SchedulePutOut), json=json)
 
 
 @schedules.command
@@ -108,7 +109,7 @@ def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran schedules show digest
     ```
     """
-    response = Client(url).request("GET", path_of("schedule", name))
+    response = Client(url).request("GET", path_of("schedule", name), returns=ScheduleOut)
     print_json(response) if json else print_fields(response)
     return Exit.DONE
 
@@ -151,10 +152,10 @@ def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> int:
     client = Client(url)
     client.request("PATCH", path_of("schedule", name), {"paused": paused})
-    return _print_next(client.request("GET", path_of("schedule", name)), json=json)
+    return _print_next(client.request("GET", path_of("schedule", name), returns=ScheduleOut), json=json)
 
 
-def _print_next(response: dict[str, Any], *, json: bool) -> int:
+def _print_next(response: SchedulePutOut | ScheduleOut, *, json: bool) -> int:
     name, times = printable(response["schedule"]), response["next"]
     if json:
         print_json(response)
@@ -165,7 +166,7 @@ def _print_next(response: dict[str, Any], *, json: bool) -> int:
     return Exit.DONE
 
 
-def _row(schedule: dict[str, Any]) -> list[Any]:
+def _row(schedule: ScheduleOut) -> list[Any]:
     when = f"{schedule['cron']} {schedule['time_zone']}" if "cron" in schedule else f"every {schedule['every_ms']} ms"
     to = schedule["queue"] if "queue" in schedule else f"topic {schedule['topic']}"
     following = "paused" if schedule["paused"] else (schedule["next"] or ["never"])[0]

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
-from typing import Annotated, Any
+from typing import Annotated, Final
 
 from cyclopts import Parameter
 
+from trimaran.api.responses import NodeStatus, ScrubStartedOut, Status
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -29,7 +30,7 @@ REPEAT_S = 10.0
 REPAIR_S = 30.0
 """How long a damaged replica is given to repair itself. Most repairs take less than a second."""
 
-_Replicas = dict[tuple[int, str], dict[str, Any]]
+_Replicas = dict[tuple[int, str], NodeStatus]
 """The status of each replica, by shard and node."""
 
 
@@ -52,8 +53,8 @@ def scrub(
     Exit code 1: damage is not repaired yet, or a node or a shard is unreachable.
     """
     client = Client(url)
-    before = client.request("GET", "/v1/cluster")
-    started = client.request("POST", "/v1/cluster/scrub")
+    before = client.request("GET", "/v1/cluster", returns=Status)
+    started = client.request("POST", "/v1/cluster/scrub", returns=ScrubStartedOut)
     requested_ms = {0: started["asked_ms"]} | {each["shard"]: each["asked_ms"] for each in started.get("shards", ())}
     response = _wait(client, requested_ms, before, timeout_s)
     replicas = _replicas(response)
@@ -68,27 +69,26 @@ def scrub(
     return Exit.FAILED if found else Exit.DONE
 
 
-def _replicas(cluster: dict[str, Any]) -> _Replicas:
+def _replicas(cluster: Status) -> _Replicas:
     return {(shard, each["name"]): each for shard, replicas in replicas_by_shard(cluster).items() for each in replicas}
 
 
 def _print_results(replicas: _Replicas) -> None:
-    counts = ("passes", "bytes", "damages", "repairs")
-    rows = [[*key, *map((replica["scrub"] or {}).get, counts)] for key, replica in replicas.items()]
+    counts: Final = ("passes", "bytes", "damages", "repairs")
+    rows = [[*key, *(each["scrub"] and each["scrub"][count] for count in counts)] for key, each in replicas.items()]
     first = 0 if any(shard for shard, _ in replicas) else 1
     print_table(("shard", "node", *counts)[first:], (row[first:] for row in rows), numbers=("shard", *counts))
 
 
-def _problems(shard: int, replica: dict[str, Any]) -> Iterator[str]:
-    scrub = replica["scrub"] or {}
-    for name, cause in scrub.get("ailing", {}).items():
-        yield f"{node_of(name)} is damaged: {cause}"
-    if scrub.get("damaged_messages") or scrub.get("known_finding"):
-        yield "there is damage that no repair removes. For the details: trimaran doctor"
-    if scrub.get("disagreement") is not None:
-        yield f"{scrub['disagreement']}. To resolve it: trimaran cluster resync" + (
-            f" --shard {shard}" if shard else ""
-        )
+def _problems(shard: int, replica: NodeStatus) -> Iterator[str]:
+    if scrub := replica["scrub"]:
+        for name, cause in scrub.get("ailing", {}).items():
+            yield f"{node_of(name)} is damaged: {cause}"
+        if scrub.get("damaged_messages") or scrub.get("known_finding"):
+            yield "there is damage that no repair removes. For the details: trimaran doctor"
+        if scrub.get("disagreement") is not None:
+            option = f" --shard {shard}" if shard else ""
+            yield f"{scrub['disagreement']}. To resolve it: trimaran cluster resync{option}"
     if not replica["reachable"]:
         yield f"{replica['name']} is unreachable, and was not verified"
 
@@ -98,20 +98,21 @@ def _damaged(replicas: _Replicas) -> set[tuple[int, str]]:
     return {
         (shard, node_of(name))
         for (shard, _), replica in replicas.items()
-        for name in (replica["scrub"] or {}).get("ailing", ())
+        if replica["scrub"]
+        for name in replica["scrub"].get("ailing", ())
     }
 
 
-def _has_finished(replica: dict[str, Any], requested_ms: int) -> bool:
+def _has_finished(replica: NodeStatus, requested_ms: int) -> bool:
     """Whether a replica has finished a pass that began at or after `requested_ms`."""
     return replica["scrub"] is not None and bool(replica["scrub"]["began_ms"] >= requested_ms)
 
 
-def _terms(cluster: dict[str, Any]) -> list[int | None]:
+def _terms(cluster: Status) -> list[int | None]:
     return [shard.get("term") for shard in cluster.get("shards", ())]
 
 
-def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], timeout_s: int) -> dict[str, Any]:
+def _wait(client: Client, requested_ms: dict[int, int], first: Status, timeout_s: int) -> Status:
     """Poll until every reachable replica of the shards in `requested_ms` has finished. `first` precedes the request.
 
     A new leader does not know of the request, and a replica that restarts, installs a snapshot or repairs itself may
@@ -122,9 +123,9 @@ def _wait(client: Client, requested_ms: dict[int, int], first: dict[str, Any], t
     )
     before, terms, repeat_s = _replicas(first), _terms(first), inf
     repair_deadlines_s: dict[tuple[int, str], float] = {}
-    responses = poller.responses("GET", "/v1/cluster")
+    responses = poller.responses("GET", "/v1/cluster", returns=Status)
     while True:
-        response: dict[str, Any] = next(responses)
+        response = next(responses)
         replicas, now_s = _replicas(response), poller.elapsed_s
         progress = {
             (shard, name): _has_finished(replica, requested_ms[shard])

@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 import json as json_module
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 from urllib.parse import quote
 
 from cyclopts import App, Parameter, validators
 
+from trimaran.api.responses import (
+    DryRunMessageOut,
+    DryRunOut,
+    PublishedOut,
+    RoutedOut,
+    SubscriptionOut,
+    SubscriptionPutOut,
+    TopicOut,
+    TopicPutOut,
+)
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
 from trimaran.cli.terminal.output import (
@@ -50,13 +60,13 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran topics list
     ```
     """
-    found = Client(url).pages("/v1/topics", "topic")
+    found = Client(url).pages("/v1/topics", "topic", returns=TopicOut)
     if json:
         print_json({"topics": found})
     elif not found:
         print_line("There are no topics yet. Create one: trimaran topics create NAME")
     else:
-        columns = ("topic", "fifo", "subscriptions", "published")
+        columns: Final = ("topic", "fifo", "subscriptions", "published")
         rows = ([topic[column] for column in columns] for topic in found)
         print_table(columns, rows, numbers=("subscriptions", "published"))
     return Exit.DONE
@@ -77,7 +87,7 @@ def create(
     trimaran topics create orders
     ```
     """
-    response = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo})
+    response = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo}, returns=TopicPutOut)
     done = "is created" if response["changed"] else "already exists"
     print_json(response) if json else print_line(f"topic {printable(topic)} {done}")
     return Exit.DONE
@@ -92,10 +102,10 @@ def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     ```
     """
     client = Client(url)
-    shown = client.request("GET", path_of("topic", topic))
-    found = client.pages(path_of("topic", topic, "subscriptions"), "subscription")
+    shown = client.request("GET", path_of("topic", topic), returns=TopicOut)
+    found = client.pages(path_of("topic", topic, "subscriptions"), "subscription", returns=SubscriptionOut)
     if json:
-        print_json(shown | {"subscriptions": found})
+        print_json({**shown, "subscriptions": found})
     elif not found:
         print_line(f"topic {printable(topic)} has no subscriptions: published messages are discarded")
     else:
@@ -103,7 +113,7 @@ def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     return Exit.DONE
 
 
-def _row(subscription: dict[str, Any]) -> list[object]:
+def _row(subscription: SubscriptionOut) -> list[object]:
     filter_ = subscription["filter"]
     return [
         subscription["subscription"],
@@ -151,7 +161,7 @@ def subscribe(
     params: dict[str, Any] = {"queue": queue, "pattern": pattern, "filter_on": filter_on}
     if filter_ is not None:
         params["filter"] = json_option("--filter", filter_)
-    response = Client(url).request("PUT", _path(topic, subscription), params)
+    response = Client(url).request("PUT", _path(topic, subscription), params, returns=SubscriptionPutOut)
     if json:
         print_json(response)
     else:
@@ -198,15 +208,13 @@ def publish(
     message = as_message(read_body(body)) | {"routing_key": routing_key}
     message |= {"attributes": dict(map(read_attribute, attribute))} if attribute else {}
     message |= {} if group is None else {"group": group}
-    path = path_of("topic", topic, "messages?dry_run=true" if dry_run else "messages")
-    response = Client(url).request("POST", path, {"messages": [message]})
-    if json:
-        print_json(response)
-    elif dry_run:
-        _print_verdicts(response["messages"][0])
+    path, batch = path_of("topic", topic, "messages"), {"messages": [message]}
+    if dry_run:
+        verdicts = Client(url).request("POST", f"{path}?dry_run=true", batch, returns=DryRunOut)
+        print_json(verdicts) if json else _print_verdicts(verdicts["messages"][0])
     else:
-        (result,) = response["messages"]
-        _print_routes(result)
+        published = Client(url).request("POST", path, batch, returns=PublishedOut)
+        print_json(published) if json else _print_routes(published["messages"][0])
     return Exit.DONE
 
 
@@ -225,12 +233,12 @@ def where(
     trimaran topics where orders 17
     ```
     """
-    response = Client(url).request("GET", path_of("topic", topic, "messages", str(message)))
+    response = Client(url).request("GET", path_of("topic", topic, "messages", str(message)), returns=RoutedOut)
     print_json(response) if json else _print_routes(response)
     return Exit.DONE
 
 
-def _print_routes(result: dict[str, Any]) -> None:
+def _print_routes(result: RoutedOut) -> None:
     number, queues = result["message_id"], result["queues"]
     if not queues:
         print_line(f"message {number} went nowhere: no subscription matches")
@@ -241,7 +249,7 @@ def _print_routes(result: dict[str, Any]) -> None:
     print_table(columns, rows, numbers=("as",))
 
 
-def _print_verdicts(result: dict[str, Any]) -> None:
+def _print_verdicts(result: DryRunMessageOut) -> None:
     rows = (
         [each["subscription"], each["queue"], each["takes"], each.get("why")]
         for each in sorted(result["subscriptions"], key=lambda each: not each["takes"])

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.api.responses import CommittedOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath, read_text
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, printable
@@ -35,7 +36,7 @@ def transaction(
         steps = json_module.loads(read_text(file))
     except ValueError as error:
         raise UsageError(f"{file} is not JSON: {error}") from error
-    response = Client(url).request("POST", "/v1/transactions", steps)
+    response = Client(url).request("POST", "/v1/transactions", steps, returns=CommittedOut)
     if json:
         print_json(response)
         return Exit.DONE

@@ -6,10 +6,11 @@ They read only `GET /v1/cluster`, and treat missing fields as release 0.1.0, so 
 from __future__ import annotations
 
 from math import inf
-from typing import Annotated, Any
+from typing import Annotated, TypedDict
 
 from cyclopts import App, Parameter
 
+from trimaran.api.responses import LevelOut, NodeStatus, Status
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -33,6 +34,24 @@ REPORT_LAG_MS = 1000
 
 FIRST_RELEASE, FIRST_LEVEL = "0.1.0", 7
 """The release and level of a node that reports neither."""
+
+
+class _Release(TypedDict):
+    """A node's release and highest level: None if the node that responded does not know them."""
+
+    name: str
+    release: str | None
+    level_max: int | None
+
+
+class _Upgrade(TypedDict):
+    """The state of an upgrade, as `cluster upgrade --json` prints it."""
+
+    level: int
+    possible_level: int
+    is_complete_view: bool
+    nodes: list[_Release]
+
 
 upgrade = App(
     name="upgrade",
@@ -80,7 +99,7 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
-    for cluster in poller.responses("GET", "/v1/cluster"):
+    for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
         reasons = ["the shards are being changed"] if cluster.get("shards_changing") else []
         for shard in replicas_by_shard(cluster):
             needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
@@ -91,13 +110,13 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
     return reasons
 
 
-def leader_index(cluster: dict[str, Any], shard: int = 0) -> int | None:
+def leader_index(cluster: Status, shard: int = 0) -> int | None:
     """Return the last index in the log of a shard's leader, or None if no leader is known."""
     leader = leader_of(cluster, shard)
     return next((node["held_index"] for node in replicas_by_shard(cluster)[shard] if node["name"] == leader), None)
 
 
-def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: int | None, shard: int = 0) -> list[str]:
+def reasons_against_stopping(cluster: Status, name: str, needed_index: int | None, shard: int = 0) -> list[str]:
     """Return why a shard needs the node `name`; empty if it does not. Raises `CommandError` if waiting cannot help."""
     nodes = replicas_by_shard(cluster)[shard]
     if shard and name not in {node["name"] for node in nodes}:
@@ -129,7 +148,7 @@ def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: i
     return [in_shard(shard, reason) for reason in reasons] if len(others) - len(reasons) < majority else []
 
 
-def _not_ready_reason(node: dict[str, Any], needed_index: int) -> str | None:
+def _not_ready_reason(node: NodeStatus, needed_index: int) -> str | None:
     """Return why the cluster cannot count on a node, or None."""
     if not node["reachable"]:
         return "is unreachable"
@@ -189,7 +208,7 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
         raise CommandError(obstacle)
     if possible > level:
         confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
-        level = client.request("PUT", "/v1/cluster/level", {"level": possible})["level"]
+        level = client.request("PUT", "/v1/cluster/level", {"level": possible}, returns=LevelOut)["level"]
     print_json({"level": level}) if json else print_line(f"level {level}")
     return Exit.DONE
 
@@ -200,15 +219,17 @@ _OLD_NODE_ANSWERED = (
 )
 
 
-def _read_upgrade(client: Client) -> dict[str, Any]:
-    """Read the cluster's level, and each node's release and highest level: None where the answering node lacks them."""
-    cluster = client.request("GET", "/v1/cluster")
-    own = {"release": FIRST_RELEASE, "level_max": FIRST_LEVEL}
-    nodes = [
-        {"name": node["name"]}
-        | {field: node.get(field, own[field] if node["name"] == cluster["node"] else None) for field in own}
-        for node in cluster["nodes"]
-    ]
+def _read_upgrade(client: Client) -> _Upgrade:
+    """Read the cluster's level, and each node's release and highest level."""
+    cluster = client.request("GET", "/v1/cluster", returns=Status)
+    nodes = []
+    for node in cluster["nodes"]:
+        release, level_max = (FIRST_RELEASE, FIRST_LEVEL) if node["name"] == cluster["node"] else (None, None)
+        nodes.append(
+            _Release(
+                name=node["name"], release=node.get("release", release), level_max=node.get("level_max", level_max)
+            )
+        )
     if not nodes:
         raise Unavailable(f"{cluster['node']} is still starting: try again in a moment")
     level = cluster.get("level", FIRST_LEVEL)
@@ -216,7 +237,7 @@ def _read_upgrade(client: Client) -> dict[str, Any]:
     return {"level": level, "possible_level": possible, "is_complete_view": "level" in cluster, "nodes": nodes}
 
 
-def _obstacle(found: dict[str, Any]) -> str | None:
+def _obstacle(found: _Upgrade) -> str | None:
     """Return what prevents finishing an upgrade that has begun, with the remedy, or None."""
     nodes = found["nodes"]
     highest = max(node["level_max"] or 0 for node in nodes)
@@ -226,5 +247,5 @@ def _obstacle(found: dict[str, Any]) -> str | None:
         return f"Start {', '.join(unreachable)}, or remove a node that is gone for good: all members must be reachable"
     if found["possible_level"] > found["level"]:
         return None
-    older = [node["name"] for node in nodes if node["level_max"] < highest]
+    older = [node["name"] for node in nodes if node["level_max"] != highest]
     return f"Upgrade {', '.join(older)} next, one at a time: trimaran cluster may-stop {older[0]} --wait 10m"

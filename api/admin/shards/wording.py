@@ -5,9 +5,9 @@ The command line imports this module, so it must not need the server's dependenc
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
+from trimaran.api.responses import CurrentTask, ShardOut, TaskBody
 from trimaran.storage.roles import ALL_QUEUES
 
 LIST_WIDTH = 60
@@ -25,15 +25,15 @@ def shorten(names: Sequence[str], width: int = LIST_WIDTH) -> str:
     return ", ".join(names)
 
 
-def describe_names(shard: Mapping[str, Any], shards: int, width: int = LIST_WIDTH) -> str:
-    """Describe what a `ShardOut` holds. `shards` is the number of all shards, including shard 0."""
+def describe_names(shard: ShardOut, shards: int, width: int = LIST_WIDTH) -> str:
+    """Describe the names that a shard holds. `shards` is the number of all shards, including shard 0."""
     if ALL_QUEUES in shard["patterns"] and shard["shard"] <= 1:
         return "all names" if shard["shard"] == shards - 1 else "all other names"
     return shorten(shard["patterns"], width) if shard["shard"] else "keys, quotas, shard map"
 
 
-def describe_task(task: Mapping[str, Any]) -> str:
-    """Describe a `TaskBody` as an instruction, without a full stop."""
+def describe_task(task: TaskBody) -> str:
+    """Describe a task as an instruction, without a full stop."""
     shard, target, nodes = task["shard"], task["target"], ", ".join(task["nodes"])
     if task["kind"] == "move" and task["leaving"]:
         return f"Move the replica of shard {shard} from {task['leaving']} to {nodes}"
@@ -46,21 +46,21 @@ def describe_task(task: Mapping[str, Any]) -> str:
     return f"Split shard {shard}: the new shard {target} on {nodes} takes {shorten(task['patterns'])}"
 
 
-def describe_phase(current: Mapping[str, Any]) -> str:
-    """Describe how far a `CurrentTask` has come."""
+def describe_phase(current: CurrentTask) -> str:
+    """Describe how far a task has come."""
     if current["phase"] != "copying":
         return "in effect, cleaning up" if current["phase"] == "decided" else "cancelled, being undone"
     state = f"copying, {current['percent']} %" if current["task"]["nodes"] else "checking the names"
     return f"{state}; {current['problem']}" if current.get("problem") else state
 
 
-def core_percent(shard: Mapping[str, Any]) -> float | None:
-    """Return the CPU use of the busiest replica of a `ShardOut`, which limits the shard; None if it is unknown."""
+def core_percent(shard: ShardOut) -> float | None:
+    """Return the CPU use of the busiest replica of a shard, which limits the shard; None if it is unknown."""
     return max((each["core_percent"] for each in shard["replicas"] if each["core_percent"] is not None), default=None)
 
 
-def is_changing(current: Mapping[str, Any] | None, shard: int, node: str) -> bool:
-    """Whether a `CurrentTask` adds or removes a shard's replica on `node`, which is then expected to be unready."""
+def is_changing(current: CurrentTask | None, shard: int, node: str) -> bool:
+    """Whether the current task adds or removes a shard's replica on `node`, which is then expected to be unready."""
     if current is None or (current["task"]["kind"], current["task"]["shard"]) != ("move", shard):
         return False
     return node in ([current["task"]["leaving"]] if current["phase"] == "decided" else current["task"]["nodes"])

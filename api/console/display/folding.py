@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, NamedTuple
 
+from trimaran.api.responses import ProblemFoundOut
+
 NAMED = 4
 """The number of queues that a folded problem names."""
 HEAD, TAIL, FOLDED_MIN = 3, 4, 3
@@ -25,16 +27,16 @@ _TITLES = {
 class Fold(NamedTuple):
     """Problems of one kind. A single problem has no `title`. `unlisted` more of them exist than the API returned."""
 
-    problems: list[dict[str, Any]]
+    problems: list[ProblemFoundOut]
     unlisted: int = 0
     title: str = ""
     names: str = ""
     link: str = ""
 
 
-def fold_problems(problems: list[dict[str, Any]], more: dict[str, int]) -> list[Fold]:
+def fold_problems(problems: list[ProblemFoundOut], more: dict[str, int]) -> list[Fold]:
     """Group the problems of queues and schedules by code and severity, in their order. Others are never folded."""
-    groups: dict[object, list[dict[str, Any]]] = {}
+    groups: dict[object, list[ProblemFoundOut]] = {}
     for index, found in enumerate(problems):
         groups.setdefault((found["code"], found["severity"]) if found["code"] in _TITLES else index, []).append(found)
     last = {group[0]["code"]: group for group in groups.values()}

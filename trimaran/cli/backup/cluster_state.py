@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Final
 
+from trimaran.api.responses import BackupStatusOut, QueueOut, ScheduleOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
-STATES = ("ready", "leased", "delayed", "dead")
+STATES: Final = ("ready", "leased", "delayed", "dead")
 """The states in which a message's retention may have ended since the restore point. A delay may have ended first."""
 
 
@@ -28,9 +29,11 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
     ```
     """
     client = Client(url)
-    status = client.request("GET", "/v1/cluster/backup")
+    status = client.request("GET", "/v1/cluster/backup", returns=BackupStatusOut)
     if status["paused"]:
-        for line in _consequences(client, datetime.fromisoformat(status["restored_to"]), datetime.now(UTC)):
+        now = datetime.now(UTC)
+        restored_to = datetime.fromisoformat(status["restored_to"]) if status["restored_to"] else now
+        for line in _consequences(client, restored_to, now):
             print_stderr(line)
         confirm("The cluster will accept sends and deliver its messages.", yes=yes)
         client.request("POST", "/v1/cluster/resume", {})
@@ -43,7 +46,7 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
 
 def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
     """Describe the work that has become due since the restore point."""
-    queues, passed = list(client.pages("/v1/queues", "queue")), now - restored_to
+    queues, passed = list(client.pages("/v1/queues", "queue", returns=QueueOut)), now - restored_to
     yield (
         f"The {passed / timedelta(days=1):.1f} days since the restore point count: leases and delays that are due will "
         "end, and messages that are past their own ttl_ms will expire."
@@ -60,16 +63,16 @@ def _consequences(client: Client, restored_to: datetime, now: datetime) -> Itera
     if unused := [each["queue"] for each in queues if 0 < each["settings"]["delete_unused_after_ms"] < passed_ms]:
         names = ", ".join(map(printable, unused[:LISTED_MAX])) + (", ..." if unused[LISTED_MAX:] else "")
         yield f"Queues past their delete_unused_after_ms will be deleted unless they are used soon: {names}"
-    schedules = client.pages("/v1/schedules", "schedule")
+    schedules = client.pages("/v1/schedules", "schedule", returns=ScheduleOut)
     if overdue := sum(1 for each in schedules if each["next"] and datetime.fromisoformat(each["next"][0]) < now):
         yield f"Overdue schedules: {overdue:,}. Each follows its catch_up setting."
 
 
-def _retained(queue: dict[str, Any]) -> int:
+def _retained(queue: QueueOut) -> int:
     return sum(queue[state] for state in STATES)
 
 
-def _has_expired(queue: dict[str, Any], restored_to: datetime, now: datetime) -> bool:
+def _has_expired(queue: QueueOut, restored_to: datetime, now: datetime) -> bool:
     """Whether the oldest message is past its retention. Only ready messages have a known age."""
     oldest = min(restored_to, datetime.fromisoformat(queue["oldest"])) if queue["oldest"] else restored_to
     return _retained(queue) > 0 and oldest + timedelta(milliseconds=queue["settings"]["retention_ms"]) < now

@@ -22,6 +22,7 @@ from typing import Any
 
 import msgspec
 
+from trimaran.api.responses import ShardStatus, Status
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.failover_load import EMPTY, QUEUE, Ledger, Load
 from trimaran.cli.loadgen.load import quantiles
@@ -215,11 +216,12 @@ async def _eventually(condition: Callable[[], Coroutine[Any, Any, Any]], failure
         await asyncio.sleep(POLL_S)
 
 
-async def _shard(node: LocalNode) -> Any:
+async def _shard(node: LocalNode) -> ShardStatus:
     connection = await Connection.open(node.url)
     with contextlib.closing(connection):
         response = await connection.request("GET", "/v1/cluster")
-        return msgspec.json.decode(response.content)["shards"][0]
+        status: Status = msgspec.json.decode(response.content)
+        return status["shards"][0]
 
 
 def longest_gap_ms(moments_s: list[float], begin_s: float, end_s: float) -> float:

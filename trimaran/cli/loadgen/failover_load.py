@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from trimaran.api.responses import ReceivedOut
 from trimaran.cli.loadgen.connection import Connection, Response
 
 WAIT_MS = 1000
@@ -116,7 +117,8 @@ class Ledger:
         """Receive and ack a batch, and return its size."""
         content = msgspec.json.encode({"max": 100, "wait_ms": wait_ms})
         response = await self.ask("receive", connection, "POST", f"/v1/queues/{QUEUE}/receive", content)
-        messages = [] if response is None else msgspec.json.decode(response.content)["messages"]
+        received: ReceivedOut = {"messages": []} if response is None else msgspec.json.decode(response.content)
+        messages = received["messages"]
         for message in messages:
             number, message_id = int(message["body"][:16], 16), message["message_id"]
             self.doubled += self.received.setdefault(number, message_id) != message_id

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 from cyclopts import Parameter
 
+from trimaran.api.responses import PlanOut, ShardChangeOut, ShardsOut
 from trimaran.cli.shards.display import plan_lines
 from trimaran.cli.shards.progress import CONTINUES, follow, start
 from trimaran.cli.terminal.client import Client
@@ -51,7 +52,7 @@ DEFAULT_OPTIONS = Options()
 def change_shards(goal: dict[str, Any], options: Options, *, nothing_to_do: str, done: str = DONE) -> int:
     """Plan `goal`, which is a body for POST /v1/shards/plan, and carry it out. Raises `CommandError`."""
     client = Client(options.url)
-    plan = client.request("POST", PLAN_PATH, goal)
+    plan = client.request("POST", PLAN_PATH, goal, returns=PlanOut)
     # With --json, standard output holds one document, but the operator must still see what they confirm.
     say = print_stderr if options.json else print_line
     if not plan["steps"]:
@@ -74,7 +75,7 @@ def change_shards(goal: dict[str, Any], options: Options, *, nothing_to_do: str,
     return Exit.DONE
 
 
-def _carry_out(client: Client, plan: dict[str, Any], options: Options) -> dict[str, Any] | None:
+def _carry_out(client: Client, plan: PlanOut, options: Options) -> ShardChangeOut | None:
     sys.stdout.flush()  # in a pipe, the plan would otherwise appear after its progress
     if any(step["task"]["kind"] == "split" for step in plan["steps"]):
         confirm("A split cannot be undone.", yes=options.yes)
@@ -96,7 +97,7 @@ def explaining_interrupt(state: str = f"The change continues. {CONTINUES}") -> I
         raise
 
 
-def raise_if_failed(change: dict[str, Any]) -> None:
+def raise_if_failed(change: ShardChangeOut) -> None:
     """Raise `CommandError` if the plan stopped before its end."""
     if change["failure"]:
         raise CommandError(
@@ -109,11 +110,11 @@ def move_replicas(client: Client, old: str, new: str) -> None:
     """Move all replicas of data shards from one node to another, after any current plan. Raises `CommandError`."""
     with explaining_interrupt("The current move continues. Run this command again to resume."):
         follow(client)
-        for shard in client.request("GET", "/v1/shards")["shards"][1:]:
+        for shard in client.request("GET", "/v1/shards", returns=ShardsOut)["shards"][1:]:
             nodes = {replica["node"] for replica in shard["replicas"]}
             if old in nodes:
                 targets = [] if new in nodes else [new]
                 goal = {"kind": "move", "shard": shard["shard"], "leaving": old, "nodes": targets}
-                raise_if_failed(start(client, client.request("POST", PLAN_PATH, goal)))
+                raise_if_failed(start(client, client.request("POST", PLAN_PATH, goal, returns=PlanOut)))
                 if change := follow(client):
                     raise_if_failed(change)

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 from cyclopts import App, Parameter
 
 from trimaran.api.admin.shards.wording import describe_task
+from trimaran.api.responses import FamiliesOut, ShardChangeOut, ShardsOut
 from trimaran.cli.shards.change import (
     DEFAULT_OPTIONS,
     DryRun,
@@ -76,7 +77,7 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: a shard has no leader, or a replica is not ready.
     """
-    response = Client(url).request("GET", f"/v1/shards?sample_ms={SAMPLE_MS}")
+    response = Client(url).request("GET", f"/v1/shards?sample_ms={SAMPLE_MS}", returns=ShardsOut)
     print_json(response) if json else print_shards(response)
     problems = list(shard_problems(response))
     for problem in problems:
@@ -99,7 +100,7 @@ def families(
     """
     if limit < 0:
         raise UsageError(f"--limit {limit}: give a number of families, or 0 for all")
-    response = Client(url).request("GET", f"/v1/shards/families?sample_ms={SAMPLE_MS}")
+    response = Client(url).request("GET", f"/v1/shards/families?sample_ms={SAMPLE_MS}", returns=FamiliesOut)
     print_json(response) if json else print_families(response["families"], limit)
     return Exit.DONE
 
@@ -222,7 +223,7 @@ def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAU
     ```
     """
     client, say = Client(url), print_stderr if json else print_line
-    change = client.request("GET", CHANGE_PATH)
+    change = client.request("GET", CHANGE_PATH, returns=ShardChangeOut)
     if not is_busy(change):
         say("Nothing to do: no change is in progress.")
     else:
@@ -242,8 +243,8 @@ def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAU
     return Exit.DONE
 
 
-def _cancel(client: Client, *, no_wait: bool) -> dict[str, Any]:
-    change: dict[str, Any] = client.request("DELETE", CHANGE_PATH)
+def _cancel(client: Client, *, no_wait: bool) -> ShardChangeOut:
+    change = client.request("DELETE", CHANGE_PATH, returns=ShardChangeOut)
     if no_wait:
         return change
     with explaining_interrupt("The cluster continues to clean up."):

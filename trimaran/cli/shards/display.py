@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from trimaran.api.admin.shards.wording import (
     OVERLAP_NOTE,
@@ -15,6 +14,7 @@ from trimaran.api.admin.shards.wording import (
     shorten,
 )
 from trimaran.api.input.values import approximate_size
+from trimaran.api.responses import FamilyOut, PlannedTask, PlanOut, ShardChangeOut, ShardOut, ShardsOut
 from trimaran.cli.terminal.output import print_line, print_table, printable
 
 NAMES_WIDTH = 30
@@ -26,7 +26,7 @@ NOT_ENABLED = (
 )
 
 
-def print_shards(response: dict[str, Any]) -> None:
+def print_shards(response: ShardsOut) -> None:
     """Print the response of GET /v1/shards."""
     shards = response["shards"]
     columns = ("shard", "names", "replicas", "leader", "msg/s", "stored", "core")
@@ -42,7 +42,7 @@ def print_shards(response: dict[str, Any]) -> None:
         print_line(printable(f"Drained: {drained}. A drained node gets no replicas unless --on or --to names it."))
 
 
-def _row(shard: dict[str, Any], shards: int) -> list[object]:
+def _row(shard: ShardOut, shards: int) -> list[object]:
     load = None if shard["shard"] == 0 and shards > 1 else shard["load"]
     core = core_percent(shard)
     replicas = ", ".join(each["node"] for each in shard["replicas"]) if shard["shard"] else "all nodes"
@@ -57,7 +57,7 @@ def _row(shard: dict[str, Any], shards: int) -> list[object]:
     ]
 
 
-def _change_lines(change: dict[str, Any]) -> Iterator[str]:
+def _change_lines(change: ShardChangeOut) -> Iterator[str]:
     if current := change["current"]:
         yield f"In progress: {describe_task(current['task'])} ({describe_phase(current)})"
     for task in change["planned"][:PLANNED_SHOWN_MAX]:
@@ -68,7 +68,7 @@ def _change_lines(change: dict[str, Any]) -> Iterator[str]:
         yield f"The latest plan stopped: {change['failure']}"
 
 
-def shard_problems(response: dict[str, Any]) -> Iterator[str]:
+def shard_problems(response: ShardsOut) -> Iterator[str]:
     """Yield a line for each shard without a leader, and for each replica that is not ready."""
     current = response["change"]["current"]
     for shard in response["shards"]:
@@ -79,7 +79,7 @@ def shard_problems(response: dict[str, Any]) -> Iterator[str]:
                 yield f"shard {shard['shard']} on {replica['node']}: {replica['problem']}"
 
 
-def print_families(families: list[dict[str, Any]], limit: int) -> None:
+def print_families(families: list[FamilyOut], limit: int) -> None:
     """Print the first `limit` families, or all if it is 0."""
     if not families:
         print_line("There are no queues, topics or schedules yet.")
@@ -100,7 +100,7 @@ def print_families(families: list[dict[str, Any]], limit: int) -> None:
         print_line(f"These are the busiest {limit:,} of {len(families):,} families. See all with --limit 0 or --json.")
 
 
-def plan_lines(plan: dict[str, Any]) -> Iterator[str]:
+def plan_lines(plan: PlanOut) -> Iterator[str]:
     """Yield the steps of a plan with their effects, and then its notes."""
     if plan["steps"]:
         yield "Plan:"
@@ -113,10 +113,11 @@ def plan_lines(plan: dict[str, Any]) -> Iterator[str]:
         yield printable(f"Note: {note}")
 
 
-def _effect(step: dict[str, Any]) -> str:
+def _effect(step: PlannedTask) -> str:
     load, parts = step["load"], []
     if step["task"]["kind"] == "split":
-        counts = [_count(load[f"{kind}s"], kind) for kind in ("queue", "topic", "schedule") if load[f"{kind}s"]]
+        by_kind = {"queue": load["queues"], "topic": load["topics"], "schedule": load["schedules"]}
+        counts = [_count(count, kind) for kind, count in by_kind.items() if count]
         totals = [f"{load['messages_per_s']:,.0f} msg/s", f"{approximate_size(load['stored_bytes'])} stored"]
         parts.append(", ".join(counts + totals) if counts else "no queue has such a name yet")
     if step["copied_bytes"]:

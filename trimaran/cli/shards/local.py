@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran.api.admin.shards.wording import describe_names
+from trimaran.api.responses import PlanOut, ShardsOut
 from trimaran.cli.shards.change import PLAN_PATH, raise_if_failed
 from trimaran.cli.shards.progress import follow, start
 from trimaran.cli.terminal.client import Client
@@ -24,7 +25,7 @@ def create_shards(urls: str, count: int, is_abandoned: Callable[[], bool]) -> li
     try:
         change = follow(client, is_abandoned=is_abandoned)
         while change is not None:
-            shards = client.request("GET", "/v1/shards")["shards"]
+            shards = client.request("GET", "/v1/shards", returns=ShardsOut)["shards"]
             if len(shards) > count:
                 return [
                     f"shard {each['shard']}  on {', '.join(replica['node'] for replica in each['replicas'])}  "
@@ -33,7 +34,7 @@ def create_shards(urls: str, count: int, is_abandoned: Callable[[], bool]) -> li
                 ]
             patterns = [f"{prefix_of(len(shards))}*"]
             goal = {"kind": "split", "patterns": patterns} if len(shards) > 1 else {"kind": "enable"}
-            start(client, client.request("POST", PLAN_PATH, goal | {"sample_ms": 0}))
+            start(client, client.request("POST", PLAN_PATH, goal | {"sample_ms": 0}, returns=PlanOut))
             if change := follow(client, is_abandoned=is_abandoned):
                 raise_if_failed(change)
         return []

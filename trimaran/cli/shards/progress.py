@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Any
 
 from trimaran.api.admin.shards.wording import describe_phase, describe_task
+from trimaran.api.responses import PlanOut, ShardChangeOut
 from trimaran.cli.terminal.client import Client, Refused, Unavailable
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 
@@ -14,12 +14,12 @@ CHANGE_PATH = "/v1/shards/change"
 CONTINUES = "Follow it with: trimaran shards wait. Stop it with: trimaran shards cancel."
 
 
-def is_busy(change: dict[str, Any]) -> bool:
+def is_busy(change: ShardChangeOut) -> bool:
     """Whether a task is in progress or planned."""
     return bool(change["current"] or change["planned"])
 
 
-def start(client: Client, plan: dict[str, Any]) -> dict[str, Any]:
+def start(client: Client, plan: PlanOut) -> ShardChangeOut:
     """Hand a plan to the cluster, and return its progress. Raises `Refused` and `Unavailable`.
 
     The request names the version of the map, so repeating it cannot start the plan twice.
@@ -27,7 +27,7 @@ def start(client: Client, plan: dict[str, Any]) -> dict[str, Any]:
     body = {"version": plan["version"], "tasks": [step["task"] for step in plan["steps"]], "drained": plan["drained"]}
     poller = Poller(client, "The plan may have started. Check with: trimaran shards.")
     try:
-        change: dict[str, Any] = next(poller.responses("PUT", CHANGE_PATH, body))
+        change = next(poller.responses("PUT", CHANGE_PATH, body, returns=ShardChangeOut))
     except Refused as refused:
         if poller.has_failed and refused.slug == "shard-change-conflict":
             raise Unavailable(
@@ -40,7 +40,7 @@ def start(client: Client, plan: dict[str, Any]) -> dict[str, Any]:
 
 def follow(
     client: Client, steps: int = 0, timeout_s: int = 0, is_abandoned: Callable[[], bool] = lambda: False
-) -> dict[str, Any] | None:
+) -> ShardChangeOut | None:
     """Print progress until the plan has ended, and return its final state, or None once `is_abandoned`.
 
     `steps` is the length of the plan, if it is known. Raises `Refused`, and `Unavailable` after a long outage or after
@@ -48,8 +48,7 @@ def follow(
     """
     poller = Poller(client, f"The change continues if the cluster is running. {CONTINUES}", timeout_s or inf)
     lines = _ProgressLines(poller, steps)
-    change: dict[str, Any]
-    for change in poller.responses("GET", CHANGE_PATH, is_abandoned=is_abandoned):
+    for change in poller.responses("GET", CHANGE_PATH, returns=ShardChangeOut, is_abandoned=is_abandoned):
         if not is_busy(change):
             return change
         lines.show(change)
@@ -64,7 +63,7 @@ class _ProgressLines:
     def __init__(self, poller: Poller, steps: int) -> None:
         self._poller, self._steps, self._task, self._state = poller, steps, "", ""
 
-    def show(self, change: dict[str, Any]) -> None:
+    def show(self, change: ShardChangeOut) -> None:
         current, planned = change["current"], change["planned"]
         remaining = len(planned) + bool(current)
         self._steps = max(self._steps, remaining)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeVar, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
@@ -13,6 +13,7 @@ from trimaran.client.background import in_background
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
+_R = TypeVar("_R")
 
 
 class Unavailable(CommandError):
@@ -75,10 +76,21 @@ class Client:
             raise UsageError(f"--url {error}") from error
         self.urls = self._nodes.urls
 
-    def request(self, method: str, path: str, content: Any = None, *, only_new: bool = False) -> Any:
+    @overload
+    def request(self, method: str, path: str, content: Any = None, *, only_new: bool = False) -> object: ...
+
+    @overload
+    def request(
+        self, method: str, path: str, content: Any = None, *, returns: type[_R], only_new: bool = False
+    ) -> _R: ...
+
+    def request(
+        self, method: str, path: str, content: Any = None, *, returns: type = object, only_new: bool = False
+    ) -> object:
         """Send a request and return the decoded response. Raises `Refused` and `Unavailable`.
 
-        With `only_new`, the request fails instead of replacing an existing resource.
+        `returns` is the response's type in `trimaran.api.responses`, without which mypy lets no field be read. With
+        `only_new`, the request fails instead of replacing an existing resource.
         """
         try:
             return in_background(
@@ -91,11 +103,11 @@ class Client:
         except errors.Unencodable as error:
             raise UsageError(str(error)) from error
 
-    def pages(self, path: str, key: str) -> list[dict[str, Any]]:
-        """Fetch all pages of a list. `key` is the field that names an entry."""
-        found: list[dict[str, Any]] = []
+    def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:
+        """Fetch all pages of a list, whose entries have the type `returns`. `key` is the field that names an entry."""
+        found: list[_R] = []
         after, collection = "", path.rpartition("/")[2]
-        while page := self.request("GET", f"{path}?after={quote(after, safe='')}")[collection]:
+        while page := self.request("GET", f"{path}?after={quote(after, safe='')}", returns=dict)[collection]:
             found += page
             after = page[-1][key]
         return found

@@ -6,6 +6,7 @@ import base64
 import sys
 from typing import Any
 
+from trimaran.api.responses import DeliveredOut, ListedOut
 from trimaran.cli.terminal.output import UsageError, print_line, printable
 
 
@@ -30,7 +31,7 @@ def as_message(body: bytes) -> dict[str, Any]:
         return {"body_base64": base64.b64encode(body).decode()}
 
 
-def show_message(message: dict[str, Any]) -> None:
+def show_message(message: ListedOut | DeliveredOut) -> None:
     """Print a message's options, attributes and body."""
     for name in ("key", "group", "priority", "dedup_id", "expires"):
         if name in message:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Annotated, Any, Literal
 
@@ -101,7 +101,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, num
     Console(markup=False, highlight=False).print(table)
 
 
-def print_fields(response: dict[str, Any]) -> None:
+def print_fields(response: Mapping[str, object]) -> None:
     """Print a JSON object as a table, with a row for each field and for each field of a nested object."""
     rows = [
         (f"{name}.{inner}" if inner else name, ", ".join(map(str, item)) if isinstance(item, list) else item)

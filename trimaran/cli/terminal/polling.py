@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import print_stderr, printable
@@ -17,6 +17,7 @@ REMINDER_S = 30.0
 """Interval at which an unchanged state, such as an outage, is printed again."""
 OUTAGE_S = 300.0
 """How long the nodes may fail to respond before a command gives up. That allows a reboot."""
+_R = TypeVar("_R")
 
 
 class Poller:
@@ -40,13 +41,13 @@ class Poller:
         return self.elapsed_s > self._timeout_s
 
     def responses(
-        self, method: str, path: str, *content: Any, is_abandoned: Callable[[], bool] = lambda: False
-    ) -> Iterator[Any]:
+        self, method: str, path: str, *content: Any, returns: type[_R], is_abandoned: Callable[[], bool] = lambda: False
+    ) -> Iterator[_R]:
         """Repeat a request until `is_abandoned`, and yield each response. Raises `Refused` and `Unavailable`."""
         outage_began_s, outage_reported_s = inf, -inf
         while not is_abandoned():
             try:
-                response = self._client.request(method, path, *content)
+                response = self._client.request(method, path, *content, returns=returns)
             except Unavailable as error:
                 now_s, self.has_failed = self.elapsed_s, True
                 outage_began_s = min(outage_began_s, now_s)

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
+from trimaran.api.responses import NodeStatus, Status
 
 
-def replicas_by_shard(cluster: dict[str, Any]) -> dict[int, list[dict[str, Any]]]:
+def replicas_by_shard(cluster: Status) -> dict[int, list[NodeStatus]]:
     """Return the replicas of each shard. Each has the name of its node."""
     data_shards = cluster.get("shards", [])[1:]
     return {0: cluster["nodes"]} | {shard["shard"]: shard.get("replicas", []) for shard in data_shards}
 
 
-def leader_of(cluster: dict[str, Any], shard: int) -> str | None:
+def leader_of(cluster: Status, shard: int) -> str | None:
     """Return the node that leads a shard, or None if none is known."""
     return next((each["leader"] for each in cluster["shards"] if each.get("shard", 0) == shard), None)
 
 
-def is_ready(replica: dict[str, Any]) -> bool:
+def is_ready(replica: NodeStatus) -> bool:
     """Whether a replica is reachable and has its data. It may be out of space."""
     is_healthy = replica.get("trouble") in (None, replica.get("shortage"))
     return bool(replica["reachable"] and is_healthy and replica.get("copy_percent") is None)

@@ -7,8 +7,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
+
+from trimaran.api.responses import ProblemsOut, QueueOut, QueuesOut, Status
 
 WINDOW_S = 10.0
 """Window over which rates are averaged. Batches would make a shorter one jumpy."""
@@ -18,6 +20,7 @@ PAUSE_FACTOR = 10
 """The pause between listings of the queues, as a multiple of the time that a listing took. This limits the load on the
 node.
 """
+_R = TypeVar("_R")
 
 
 class Row(NamedTuple):
@@ -45,11 +48,13 @@ class _Counters(NamedTuple):
 class Readings:
     """The latest responses. Each attribute is replaced atomically, so one thread may `read` while another draws."""
 
+    cluster: Status
+    problems: ProblemsOut
+    """Like `cluster`, this is set by the first `read`."""
+
     def __init__(self, get: Callable[[str], Any], monotonic: Callable[[], float] = time.monotonic) -> None:
         """`get(path)` returns a node's response."""
         self._get, self._monotonic = get, monotonic
-        self.cluster: dict[str, Any] = {}
-        self.problems: dict[str, Any] = {}
         self.rows: list[Row] = []
         self._counters: dict[tuple[str, str], deque[_Counters]] = {}
         """Keyed by name and creation time, because a recreated queue counts from 0."""
@@ -69,7 +74,7 @@ class Readings:
         """Read the status and the problems, and the queues if they are due or `force` is set. Errors of `get`
         propagate.
         """
-        self.cluster, self.problems = self._request("/v1/cluster"), self._request("/v1/problems")
+        self.cluster, self.problems = self._request("/v1/cluster", Status), self._request("/v1/problems", ProblemsOut)
         began_s = self._monotonic()
         if began_s < self._due_s and not force:
             return
@@ -87,17 +92,17 @@ class Readings:
         # exclude the slowest page, which may have waited for a hung node
         self._due_s = began_s + PAUSE_FACTOR * (sum(pages_s) - max(pages_s))
 
-    def _request(self, path: str) -> Any:
-        response = self._get(path)
+    def _request(self, path: str, returns: type[_R]) -> _R:
+        response: _R = self._get(path)
         self._responded_s = self._monotonic()
         return response
 
-    def _queues(self, pages_s: list[float]) -> Iterator[dict[str, Any]]:
+    def _queues(self, pages_s: list[float]) -> Iterator[QueueOut]:
         """Yield all queues, and append each page's duration to `pages_s`."""
         after = ""
         while True:
             began_s = self._monotonic()
-            page = self._request(f"/v1/queues?consistency=local&limit={PAGE}&after={quote(after)}")["queues"]
+            page = self._request(f"/v1/queues?consistency=local&limit={PAGE}&after={quote(after)}", QueuesOut)["queues"]
             pages_s.append(self._responded_s - began_s)
             if not page:
                 return
@@ -110,7 +115,7 @@ def age_s(timestamp: str) -> float:
     return max(0.0, time.time() - datetime.fromisoformat(timestamp).timestamp())
 
 
-def _row(queue: dict[str, Any], then: _Counters, now: _Counters) -> Row:
+def _row(queue: QueueOut, then: _Counters, now: _Counters) -> Row:
     oldest_s = age_s(queue["oldest"]) if queue["oldest"] else None
     row = Row(queue["queue"], queue["ready"], queue["leased"], queue["delayed"], queue["dead"], oldest_s)
     seconds, shrunk = now.at_s - then.at_s, then.backlog - now.backlog

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from heapq import nlargest
 from math import inf
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from rich.text import Text
 
+from trimaran.api.responses import ProblemsOut, ShardStatus, Status
 from trimaran.cli.terminal.output import printable
 from trimaran.cli.top.readings import Readings, Row, age_s
 
@@ -64,7 +65,7 @@ def line(text: str, style: str = "") -> Text:
     return Text(printable(text.replace("\n", "; ")).replace("\t", " "), style)
 
 
-def _nodes(cluster: dict[str, Any]) -> Text:
+def _nodes(cluster: Status) -> Text:
     leader = cluster["shards"][0]["leader"]
     parts = []
     for node in cluster["nodes"]:
@@ -82,7 +83,7 @@ def _nodes(cluster: dict[str, Any]) -> Text:
     return Text("   ").join([*parts, line(f"(as {cluster['node']} sees it)", "dim")])
 
 
-def _shards(shards: list[dict[str, Any]]) -> Text:
+def _shards(shards: list[ShardStatus]) -> Text:
     """Describe the data shards. Those without a leader come first, because the line may be cut."""
     down = ", ".join(str(shard["shard"]) for shard in shards if shard["leader"] is None)
     parts = [line(f"shards without a leader, whose queues may be missing below: {down}", "bold red")] if down else []
@@ -90,7 +91,7 @@ def _shards(shards: list[dict[str, Any]]) -> Text:
     return Text("   ").join(parts)
 
 
-def _problems(response: dict[str, Any], limit: int | None) -> Iterator[Text]:
+def _problems(response: ProblemsOut, limit: int | None) -> Iterator[Text]:
     shown = response["problems"][:limit]
     for problem in shown:
         since = f" for {_duration(age_s(problem['since']))}" if "since" in problem else ""
