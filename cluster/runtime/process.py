@@ -9,6 +9,7 @@ import logging
 import os
 import resource
 import signal
+import ssl
 import sys
 import time
 from collections.abc import Coroutine
@@ -130,10 +131,19 @@ def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop, *, has_store: bool 
         error = context.get("exception") or RuntimeError(context["message"])
         if has_store and isinstance(error, OSError) and error.errno in (errno.EIO, errno.EROFS):
             fail("storage failed", error, code=EXIT_DISK_FAILED)
-        elif not _is_late_tls_write(error, context):
+        elif not _is_late_tls_write(error, context) and not _is_abandoned_handshake(error, context):
             fail("unexpected error", error)
 
     loop.set_exception_handler(handle)
+
+
+def _is_abandoned_handshake(error: BaseException, context: dict[str, Any]) -> bool:
+    """Whether a network error ended a future that nothing awaits. A failed task has another message.
+
+    uvloop leaves such a future behind if a dial is cancelled between its TCP connection and its TLS handshake.
+    """
+    is_network_error = isinstance(error, ConnectionError | TimeoutError | ssl.SSLError)
+    return is_network_error and context["message"] == "Future exception was never retrieved"
 
 
 def _is_late_tls_write(error: BaseException, context: dict[str, Any]) -> bool:

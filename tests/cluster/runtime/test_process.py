@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gc
 import io
 import json
 import socket
+import ssl
 import sys
 
 import pytest
@@ -62,6 +64,50 @@ def test_tls_write_to_a_lost_connection_does_not_end_the_process(monkeypatch: py
 
     uvloop.run(report())
     assert failures == [bug]
+
+
+@pytest.mark.parametrize("response", [b"", b"this is not TLS"], ids=["closed", "garbage"])
+def test_failed_tls_handshake_of_a_cancelled_dial_does_not_end_the_process(monkeypatch, response):
+    """A dial's timeout can fall between any two iterations of the loop, as it does after the node was frozen."""
+    failures, context = [], ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    monkeypatch.setattr(process, "fail", lambda event, error: failures.append(error))
+
+    async def cancel_dial_after(iterations):
+        loop, (near, far) = asyncio.get_running_loop(), socket.socketpair()
+        exit_on_unhandled_error(loop)
+        with near, far:
+            far.sendall(response)
+            far.shutdown(socket.SHUT_WR)
+            dial = loop.create_task(
+                loop.create_connection(asyncio.Protocol, sock=near, ssl=context, server_hostname="n1")
+            )
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            dial.cancel()
+            await asyncio.gather(dial, return_exceptions=True)
+
+    for iterations in range(6):
+        uvloop.run(cancel_dial_after(iterations))
+    gc.collect()
+    assert failures == []
+
+
+def test_unawaited_bug_and_network_error_of_a_task_still_end_the_process(monkeypatch):
+    failures = []
+    monkeypatch.setattr(process, "fail", lambda event, error: failures.append(type(error)))
+
+    async def fails():
+        raise ConnectionResetError
+
+    async def run():
+        loop = asyncio.get_running_loop()
+        exit_on_unhandled_error(loop)
+        loop.create_future().set_exception(ValueError())
+        await asyncio.wait([loop.create_task(fails())])
+
+    uvloop.run(run())
+    gc.collect()
+    assert failures == [ValueError, ConnectionResetError]
 
 
 @pytest.mark.parametrize(
