@@ -14,11 +14,8 @@ SHOWN_MAX = 50
 
 async def show(visit: Visit) -> web.Response:
     """List one page of schedules by name."""
-    found = (
-        await visit.get(
-            "/v1/schedules", returns=SchedulesOut, limit=SHOWN_MAX, after=visit.request.query.get("after", "")
-        )
-    )["schedules"]
+    after = visit.request.query.get("after", "")
+    found = (await visit.get("/v1/schedules", returns=SchedulesOut, limit=SHOWN_MAX, after=after))["schedules"]
     return await visit.render("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
 
 

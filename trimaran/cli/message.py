@@ -68,9 +68,8 @@ def list_(
         params: dict[str, Any] = {"after": after, "limit": min(max_ - found, BATCH_MESSAGES_MAX)}
         if key is not None:
             params["key"] = key
-        page = client.request("GET", f"{path_of('queue', queue, 'messages')}?{urlencode(params)}", returns=PageOut)[
-            "messages"
-        ]
+        path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
+        page = client.request("GET", path, returns=PageOut)["messages"]
         if not page:
             break
         for each in page:

@@ -221,14 +221,10 @@ def _suggest_other_places(client: Client, queue: str) -> None:
 def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
     """Suggest --reason-prefix if `reason` is only the start of the reasons on the first page of dead letters."""
     try:
-        known = [
-            group["reason"]
-            for group in client.request("GET", path_of("queue", queue, "dead-letters"), returns=DeadLettersOut)[
-                "groups"
-            ]
-        ]
+        response = client.request("GET", path_of("queue", queue, "dead-letters"), returns=DeadLettersOut)
     except CommandError:
         return  # the redrive request that follows reports the error
+    known = [group["reason"] for group in response["groups"]]
     if reason not in known and (longer := next((each for each in known if each.startswith(reason)), None)):
         print_stderr(f'--reason matches whole reasons only. To match "{printable(longer)}", use --reason-prefix')
 
