@@ -218,6 +218,7 @@ def _open(stack: ExitStack, data: Path, identity: Identity, name: str) -> Surviv
     store = DiskStore(
         directory,
         bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _HEADROOM_BYTES,
+        keeps_segment_size=True,  # the node's own size limit is unknown here, and may be small
         identity=store_name(number, name, identity.cluster),
     )
     stack.callback(store.close)

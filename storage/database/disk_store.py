@@ -48,7 +48,7 @@ from trimaran.storage.database.migration import migrate
 from trimaran.storage.database.scrubbing import start_check, start_digest
 from trimaran.storage.database.snapshot_install import DiskSnapshotInstaller
 from trimaran.storage.database.snapshots import SnapshotFile, start_snapshot
-from trimaran.storage.database.store_directory import open_state
+from trimaran.storage.database.store_directory import find_segment_bytes, open_state
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.housekeeping import Housekeeping
@@ -91,7 +91,8 @@ def _fail_stop(method: Callable[Concatenate[DiskStore, _P], _T]) -> Callable[Con
 class DiskStore:
     """Implements `Store` and `EntryRepair` (`storage.base.protocols`) in a directory on a local file system.
 
-    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available.
+    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The
+    size of a log segment follows from `bytes_max`, or with `keeps_segment_size` from the existing files.
     `identity` names the replica; a directory that was first opened with a different identity is rejected.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
@@ -108,6 +109,7 @@ class DiskStore:
         *,
         bytes_max: int,
         reserve_bytes: int = 0,
+        keeps_segment_size: bool = False,
         identity: str = "",
         on_migration: Callable[[int, int], None] = lambda old, new: None,
         on_migration_progress: Callable[[int, int], None] = lambda done_bytes, all_bytes: None,
@@ -121,8 +123,9 @@ class DiskStore:
         self._installer: DiskSnapshotInstaller | None = None
         ensure_private_folder(directory)
         self._lock = lock_directory(directory)
-        self._segment_bytes = min(SEGMENT_BYTES, max(bytes_max // 128, SEGMENT_BYTES_MIN))
         try:
+            size = (keeps_segment_size and find_segment_bytes(directory)) or bytes_max // 128
+            self._segment_bytes = min(SEGMENT_BYTES, max(size, SEGMENT_BYTES_MIN))
             migrate(
                 directory, identity, self._segment_bytes, on_migration=on_migration, on_progress=on_migration_progress
             )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from statistics import mode
 
 from trimaran.storage.base.disk import LOG, STATE, STORE, check_identity, sync_directory
 from trimaran.storage.base.private_files import ensure_private_folder
@@ -10,6 +11,16 @@ from trimaran.storage.database import formats
 from trimaran.storage.database.lmdb_state import LmdbState, shrink
 from trimaran.storage.database.lmdb_tables import IDENTITY_META, get_format, get_meta, put_meta
 from trimaran.storage.database.snapshot_install import remove_incoming
+from trimaran.storage.log.preallocation import SPARE_SUFFIX
+from trimaran.storage.log.segment import SEGMENT_SUFFIX
+
+
+def find_segment_bytes(directory: Path) -> int | None:
+    """Return the most common size of a store's segments and preallocated files, or None if it has none."""
+    files = [
+        path for suffix in (SPARE_SUFFIX, SEGMENT_SUFFIX) for path in (directory / STORE / LOG).glob(f"*.{suffix}")
+    ]
+    return mode(path.stat().st_size for path in files) if files else None
 
 
 def open_state(directory: Path, identity: str, bytes_max: int) -> LmdbState:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.storage.harness import tick
 from trimaran.cli.main import run
 from trimaran.cluster.raft.enrollment import REMOVED_META
 from trimaran.cluster.raft.journal import Journal
@@ -237,3 +238,16 @@ def test_recover_refuses_what_it_cannot_do_with_shards_before_it_changes_anythin
         assert code != 0
         assert words in output
     assert memberships(sharded) == before
+
+
+@pytest.mark.parametrize("layout", ["data", "sharded"])
+def test_recovery_keeps_the_file_size_of_a_small_store(layout, request):
+    """The command does not know `store_bytes_max`. A log file of the default size would be half of this store's."""
+    data = request.getfixturevalue(layout)
+    (size,) = {path.stat().st_size for path in data.rglob("*.log")}
+    with survivor(data) as node:
+        for shard in node.shards:
+            for _ in range(2):  # the second does not fit into the current file
+                with tick(shard.store) as store:
+                    store.append(store.last_index + 1, 7, bytes(size // 2))
+    assert {path.stat().st_size for path in data.rglob("store/log/*")} - {0} == {size}
