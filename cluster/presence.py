@@ -19,9 +19,8 @@ import msgspec
 
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import CONTROL_REQUEST, PING, PresenceUpdate
+from trimaran.storage.levels import PRESENCE_LEVEL
 
-PRESENCE_LEVEL = 9
-"""Gateways that support this level respond to pings, and replicas that do accept `PresenceUpdate`."""
 CHECK_S = 0.5
 """Interval at which a leader checks which gateways it has heard from."""
 SILENT_CHECKS = 3

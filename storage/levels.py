@@ -4,28 +4,7 @@ The level is a record in the replicated state, so every replica switches rules a
 implements every level from `LEVEL_MIN` to its own `LEVEL_MAX`. At a given level, all releases turn the same log into
 the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains how to change a rule or a record.
 
-    7   the rules of release 0.1.0; the state has no level record
-    8   release 0.2.0
-        the level record; agreement on one state after a migration from store format 2; deduplication and idempotency
-        records of that format are recognised; the queue setting `sqs` may have more than 50 members;
-        the access-key roles `monitor` and `viewer`;
-        timers take turns by queue
-        retention restarts at a due time, and a time to live is never forgotten (`storage.work.lifetimes`)
-        fifo topics deduplicate for themselves (`storage.rules.topic_dedup`)
-        a late ack follows its message into the dead-letter queue (`storage.work.forwards`)
-        the queue setting `delete_unused_after_ms` (`storage.work.activity`)
-        one dead letter can be retried by its id (`storage.rules.redrive`); the queries for stuck work
-        the queries for messages by state and for waiting consumers; `reason_type` in redrive filters
-        a session stores refusals too (`storage.machine`)
-        a `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)
-        the time of the upgrade, and the key that signs SNS notifications (`storage.operations.aws`)
-        conditional changes of a topic's labels
-        the queue setting `paused`; records of backups, and the pause after a restore (`storage.rules.backup`)
-        links between names, and shards (`storage.rules.shards`)
-    9   not released yet
-        a restore records the ids that it skips, and keeps the acks of the others known (`storage.rules.backup`)
-        `bytes_max` and `one_per_group` in a receive; the work of a consumer that has disconnected can be passed on
-        an expired session has a grace period, so that it outlasts a jump of cluster time (`storage.rules.sessions`)
+Each change has a constant below. Code compares a level with the constant of its change, never with a number.
 """
 
 from __future__ import annotations
@@ -34,13 +13,81 @@ from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 
 LEVEL_MIN = 7
-"""The oldest level. Its number is that of the wire protocol of release 0.1.0."""
+"""The oldest level, whose state has no level record. Its number is that of the wire protocol of release 0.1.0."""
 
 LEVEL_MAX = 9
 """The highest level that this release implements."""
 
 RELEASED_LEVEL = 8
 """The highest level that has been released. Levels up to this one never change; a higher one may until its release."""
+
+# --- level 8: release 0.2.0 -------------------------------------------------------------------------------------------
+
+UPGRADES_LEVEL = 8
+"""The level record, the time of the upgrade, and agreement on one state after a migration from store format 2.
+
+The deduplication and idempotency records of that format are recognised.
+"""
+RESYNC_LEVEL = 8
+"""A replica accepts a request to replace its state with another replica's."""
+NODE_REPORTS_LEVEL = 8
+"""A replica publishes its node's self-checks, and answers requests for its resources and for the use of keys."""
+BACKUP_LEVEL = 8
+"""Records of backups, and the pause after a restore (`storage.rules.backup`). A replica serves backups."""
+SHARDS_LEVEL = 8
+"""Links between names, and shards (`storage.rules.shards`)."""
+STORED_REFUSALS_LEVEL = 8
+"""A session stores refusals too (`storage.machine`)."""
+SETTLE_SPANS_LEVEL = 8
+"""Gateways divide a large settlement by spans of ids (`cluster.client.settle_retries`)."""
+TIMER_TURNS_LEVEL = 8
+"""Timers take turns by queue (`storage.rules.timers`)."""
+LIFETIMES_LEVEL = 8
+"""Retention restarts at a due time, and a time to live is never forgotten (`storage.work.lifetimes`)."""
+KEEP_DEAD_LEVEL = 8
+"""A message that cannot move to its dead-letter queue stays as a dead letter, even if it has expired."""
+LATE_ACK_LEVEL = 8
+"""A late ack follows its message into the dead-letter queue (`storage.work.forwards`)."""
+RETRY_DEAD_LETTER_LEVEL = 8
+"""One dead letter can be retried by its id (`storage.rules.redrive`)."""
+REASON_TYPE_LEVEL = 8
+"""`reason_type` in redrive filters."""
+TOPIC_DEDUP_LEVEL = 8
+"""FIFO topics deduplicate for themselves (`storage.rules.topic_dedup`)."""
+QUEUE_PAUSE_LEVEL = 8
+"""The queue setting `paused`."""
+UNUSED_QUEUES_LEVEL = 8
+"""The queue setting `delete_unused_after_ms` (`storage.work.activity`)."""
+LONG_SQS_SETTING_LEVEL = 8
+"""The queue setting `sqs` may have more than 50 members."""
+SNS_LEVEL = 8
+"""The key that signs notifications, the ids of published messages, and conditional changes of a topic's labels."""
+READ_ONLY_ROLES_LEVEL = 8
+"""The access-key roles `monitor` and `viewer`."""
+MESSAGE_OVERHEAD_LEVEL = 8
+"""A `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)."""
+STUCK_QUERIES_LEVEL = 8
+"""The queries for stuck messages and failing schedules."""
+BROWSE_BY_STATE_LEVEL = 8
+"""The query for messages by state."""
+LIST_WAITING_LEVEL = 8
+"""The query for waiting consumers."""
+BLOCKED_GROUPS_AGE_LEVEL = 8
+"""The age of a queue's oldest message includes the messages of blocked groups."""
+
+# --- level 9 ----------------------------------------------------------------------------------------------------------
+
+SKIPPED_IDS_LEVEL = 9
+"""A restore records the ids that it skips, and keeps the acks of the others known (`storage.rules.backup`)."""
+RECEIVE_LIMITS_LEVEL = 9
+"""`bytes_max` and `one_per_group` in a receive."""
+PRESENCE_LEVEL = 9
+"""The work of a disconnected consumer can be passed on. Gateways respond to pings, and send `PresenceUpdate`."""
+SESSION_GRACE_LEVEL = 9
+"""An expired session has a grace period, so that it outlasts a jump of cluster time (`storage.rules.sessions`)."""
+
+
+# --- the level record -------------------------------------------------------------------------------------------------
 
 
 def decode_level(record: bytes | None) -> int:

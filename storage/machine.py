@@ -31,6 +31,7 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import STORED_REFUSALS_LEVEL
 from trimaran.storage.operations.aws import CreateSigningKey
 from trimaran.storage.operations.backup import ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
@@ -177,7 +178,7 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     else:
         outcome = Refused(MOVED)
     encoded = encode_outcome(outcome)
-    if _has_effect(outcome) or (work.level >= 8 and _is_final_refusal(outcome)):
+    if _has_effect(outcome) or (work.level >= STORED_REFUSALS_LEVEL and _is_final_refusal(outcome)):
         session.remember(item.seq, encoded)
     return outcome, encoded
 

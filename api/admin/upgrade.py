@@ -15,9 +15,8 @@ from trimaran.api.native.submit import router_of, submit
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.status import Status
-from trimaran.cluster.network.wire import RESYNC_LEVEL
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MIN, RESYNC_LEVEL
 from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
 

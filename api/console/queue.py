@@ -20,6 +20,7 @@ from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import HoldersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.levels import LIST_WAITING_LEVEL
 
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
@@ -113,7 +114,11 @@ async def show_consumers(visit: Visit) -> web.Response:
     """List the consumers that wait for messages or hold leases, and their filters."""
     name = visit.path_params["queue"]
     found = await visit.get(path_of(name, "holders"), returns=HoldersOut)
-    waiting = await visit.get_from_leader(path_of(name, "waiting"), returns=WaitingOut) if visit.level >= 8 else None
+    waiting = (
+        await visit.get_from_leader(path_of(name, "waiting"), returns=WaitingOut)
+        if visit.level >= LIST_WAITING_LEVEL
+        else None
+    )
     return await visit.render("queue_consumers.html", **await _summary(visit), **found, waiting=waiting)
 
 

@@ -15,6 +15,7 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
 from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, RedrivesOut
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.levels import REASON_TYPE_LEVEL
 from trimaran.storage.queries.reason_types import reason_type
 
 GROUPS_MAX = 50
@@ -23,7 +24,7 @@ GROUPS_MAX = 50
 
 def grouping(visit: Visit) -> str:
     """Return the field by which dead letters are grouped. A redrive can select a type of reason only from level 8."""
-    return "reason_type" if visit.level >= 8 else "reason"
+    return "reason_type" if visit.level >= REASON_TYPE_LEVEL else "reason"
 
 
 def reason_link(visit: Visit, dead: DeadOut) -> dict[str, str]:

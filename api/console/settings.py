@@ -20,11 +20,12 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import QueueOut, QueuePutOut
+from trimaran.storage.levels import QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
 from trimaran.storage.settings import QueueSettings
 
 _CHANGED = "settings-changed"
 _NOT_FOR_FIFO = ("overflow", "ageing_ms")
-_NEW_IN_LEVEL_8 = ("paused", "delete_unused_after_ms")
+_LEVELS = {"paused": QUEUE_PAUSE_LEVEL, "delete_unused_after_ms": UNUSED_QUEUES_LEVEL}
 
 
 class Difference(NamedTuple):
@@ -67,9 +68,8 @@ def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
     locked = {"fifo": ""}
     if settings["fifo"]:
         locked |= dict.fromkeys(_NOT_FOR_FIFO, "Not available for a FIFO queue.")
-    if visit.level < 8:
-        locked |= dict.fromkeys(_NEW_IN_LEVEL_8, "Available when the upgrade is finished.")
-    return locked
+    too_new = [name for name, level in _LEVELS.items() if visit.level < level]
+    return locked | dict.fromkeys(too_new, "Available when the upgrade is finished.")
 
 
 def _meanings() -> dict[str, str]:

@@ -33,6 +33,8 @@ from trimaran.api.overview.flow import SPANS
 from trimaran.api.responses import BrowseOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.storage import levels
+from trimaran.storage.levels import BROWSE_BY_STATE_LEVEL
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -121,7 +123,7 @@ class Visit:
 
     async def browse(self, queue: str, **params: object) -> BrowseOut:
         """List a queue's messages. During an upgrade the leader may not know this query, but this node does."""
-        read = self.get if self.level >= 8 else self.read_local
+        read = self.get if self.level >= BROWSE_BY_STATE_LEVEL else self.read_local
         return await read(path_of(queue, "browse"), returns=BrowseOut, **params)
 
     async def get(self, path: str, *, returns: type[_R], **params: object) -> _R:
@@ -348,4 +350,5 @@ def _templates() -> Environment:
     )
     found.filters |= formatting.FILTERS | {"in_words": setting_fields.in_words, "with_unit": setting_fields.with_unit}
     found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
+    found.globals["levels"] = levels
     return found

@@ -33,6 +33,7 @@ from trimaran.api.native.submit import submit_with
 from trimaran.api.stream.callers import Caller, retry_after_s
 from trimaran.api.stream.subscriptions import Subscription
 from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.levels import UNUSED_QUEUES_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.receive import Delivery, Receive, Received
@@ -105,7 +106,9 @@ class Pool:
         """The receives that have no reply yet, and so can be cancelled, with the number of messages requested."""
         self._is_starting = False
         self._delivery_lock = asyncio.Lock()
-        self._renewal_phase_s = random.randrange(RENEWAL_S) if caller.client.status().level >= 8 else None
+        self._renewal_phase_s = (
+            random.randrange(RENEWAL_S) if caller.client.status().level >= UNUSED_QUEUES_LEVEL else None
+        )
         self._count_max = RECEIVE_MESSAGES_MAX
         """The most messages in one receive. While it is lowered, the receives run one at a time."""
         self._slowdowns = self._paused_checks = 0

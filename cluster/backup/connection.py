@@ -16,16 +16,10 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Links
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import (
-    BACKUP_LEVEL,
-    CONTROL_REQUEST,
-    BackupRequest,
-    BackupResponse,
-    ControlResponse,
-    Report,
-)
+from trimaran.cluster.network.wire import CONTROL_REQUEST, BackupRequest, BackupResponse, ControlResponse, Report
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.layout import Layout
+from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 

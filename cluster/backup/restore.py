@@ -43,7 +43,7 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_state import trimming
 from trimaran.storage.database.lmdb_tables import FILE
 from trimaran.storage.keys import MEMBERSHIP_KEY
-from trimaran.storage.levels import LEVEL_MAX, read_level
+from trimaran.storage.levels import BACKUP_LEVEL, LEVEL_MAX, read_level
 from trimaran.storage.log.body_export import encode_partial_entries
 from trimaran.storage.operations.backup import MarkRestored
 from trimaran.storage.operations.entry import ENTRY_KIND, Operation, encode_entry, encode_item
@@ -51,9 +51,6 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.shards.operations import CleanUpSplit, EndSplit, PutShardMap
 from trimaran.storage.placement import read_placement, read_shard_map
-
-RESTORED_LEVEL = 8
-"""The level that `MarkRestored` needs."""
 
 IDS_PER_MS = 1000
 """Message ids that are skipped for each millisecond since the point. No queue issues them that fast."""
@@ -324,7 +321,7 @@ def _found_shard(store: DiskStore, restoration: Restoration, shard: int, layout:
 
     store.begin()
     _apply(store, term, encode_membership(membership))
-    apply(RaiseLevel(RESTORED_LEVEL))
+    apply(RaiseLevel(BACKUP_LEVEL))
     if shard_map.version:
         if shard == 0:
             apply(PutShardMap(shard_map))

@@ -61,7 +61,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import NODE_REPORTS_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import OutcomeT, is_query
 from trimaran.storage.operations.refusals import Refused
@@ -242,7 +242,10 @@ class ControlClient:
         """
         links = {member.name: self._links.of(member.name) for member in self._links.members}
         reports = {name: link.report for name, link in links.items() if link is not None and link.report is not None}
-        return {name: each.checks if each.level_max > LEVEL_MIN else SelfChecks() for name, each in reports.items()}
+        return {
+            name: each.checks if each.level_max >= NODE_REPORTS_LEVEL else SelfChecks()
+            for name, each in reports.items()
+        }
 
     def publish_self_checks(self, checks: SelfChecks) -> None:
         """Publish `checks` and this node's certificate problems to all gateways, through the local replica's report."""
@@ -347,7 +350,7 @@ class ControlClient:
         """Return each member's connection; None if there is none, or if it runs release 0.1.0."""
         links = {member.name: self._links.of(member.name) for member in self._links.members}
         return {
-            name: link.connection if link and link.report and link.report.level_max > LEVEL_MIN else None
+            name: link.connection if link and link.report and link.report.level_max >= NODE_REPORTS_LEVEL else None
             for name, link in (links if self._links.shard else links | {self._node: self._links.own}).items()
         }
 

@@ -18,6 +18,7 @@ from contextlib import suppress
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
+from trimaran.storage.levels import SETTLE_SPANS_LEVEL
 from trimaran.storage.operations.aws import AwsState, GetAwsState
 from trimaran.storage.operations.settle import Ack, Claim, Settled, SettleOperation
 
@@ -53,7 +54,7 @@ class PieceSubmitter:
         may_differ = is_migrated or await self._has_been_at_level_7()
         if may_differ and await self._is_any_stored(MARKER):
             return current
-        if self._client.status().level < 8:  # a gateway of release 0.1.0 may get the retry
+        if self._client.status().level < SETTLE_SPANS_LEVEL:  # a gateway of release 0.1.0 may get the retry
             return earlier
         if may_differ:
             # Release 0.2.0 stores no marker, but only the current split has pieces with the higher numbers.

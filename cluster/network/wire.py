@@ -360,7 +360,7 @@ class HandoverRequest(msgspec.Struct, array_like=True, frozen=True, tag=140):
 class PresenceUpdate(msgspec.Struct, array_like=True, frozen=True, tag=150):
     """Changes the consumers that are subscribed through this gateway, each given as (queue, name). No response.
 
-    Only for a replica whose `level_max` is at least `cluster.presence.PRESENCE_LEVEL`.
+    Only for a replica whose `level_max` is at least `PRESENCE_LEVEL`.
     """
 
     number: int
@@ -439,8 +439,6 @@ class BackupHoldResponse(msgspec.Struct, array_like=True, frozen=True, tag=30):
 
 BackupRequest = BackupSnapshotRequest | BackupLogRequest | BackupHoldRequest
 BackupResponse = BackupSnapshotResponse | BackupLogResponse | BackupHoldResponse
-
-RESYNC_LEVEL = BACKUP_LEVEL = 8
 
 ControlRequest = (
     DigestRequest

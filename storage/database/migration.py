@@ -51,6 +51,7 @@ from trimaran.storage.database.lmdb_tables import (
 )
 from trimaran.storage.database.migration_records import convert
 from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, read_u64, u32, u64
+from trimaran.storage.levels import UPGRADES_LEVEL
 from trimaran.storage.log.compacted_file import CompactedFileWriter, compacted_name
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import COMPACTED_ROW_BYTES, RANGE_BYTES, Fingerprint, entry_crc
@@ -61,7 +62,7 @@ from trimaran.storage.records import Migration, decode_dedup, encode
 
 MIGRATING = "migrating"
 
-MIGRATED_LEVEL = 8
+MIGRATED_LEVEL = UPGRADES_LEVEL
 """The level of a migrated store, in every release: the first level that recognises the records of format 2."""
 
 _CHANGES_MAX = 50_000

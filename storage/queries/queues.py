@@ -10,7 +10,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.levels import read_level
+from trimaran.storage.levels import BLOCKED_GROUPS_AGE_LEVEL, read_level
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     FILTER_INDEX_WINDOW_MS,
@@ -168,7 +168,9 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
     """
     prefix, start = keys.ready_prefix(queue.number), b""
     # Level 7 overlooks blocked groups, so that all nodes of a cluster with mixed releases report the same age.
-    oldest_ms, read_bytes = _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= 8 else (0, 0)
+    oldest_ms, read_bytes = (
+        _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= BLOCKED_GROUPS_AGE_LEVEL else (0, 0)
+    )
     for _ in range(OLDEST_LOOKED_AT):
         found = state.first(prefix, start)
         if found is None:

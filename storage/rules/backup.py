@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import BACKUP_LEVEL, SKIPPED_IDS_LEVEL
 from trimaran.storage.operations.backup import BackupOperation, ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.publish import Publish
@@ -31,7 +32,7 @@ PAUSED_OPERATIONS = frozenset({Send, Receive, Publish, Transaction, RunTimers, F
 
 def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:
     """Record or forget a backup, or start or end the pause after a restore."""
-    if work.level < 8:
+    if work.level < BACKUP_LEVEL:
         return Refused(MALFORMED)
     match operation:
         case RecordBackup():
@@ -69,7 +70,7 @@ def _skip_ids(work: UnitOfWork, queue: Queue, gap: int) -> None:
     """Skip ids of a queue. A message without a history counts as acked, which must not apply to the skipped ids."""
     first_id = queue.next_id
     queue.next_id += gap
-    if work.level < 9 or not queue.history_from_id:
+    if work.level < SKIPPED_IDS_LEVEL or not queue.history_from_id:
         queue.history_from_id = queue.next_id  # this also forgets the acks of all restored messages
     elif gap:
         work.state.put(keys.skipped_ids_prefix(queue.number) + keys.u64(first_id), keys.u64(queue.next_id))

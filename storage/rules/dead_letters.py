@@ -6,6 +6,7 @@ in its queue as dead, until it is redriven or its retention ends (`storage.work.
 
 from __future__ import annotations
 
+from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DeadLetterInfo, Extras, Lifetime, Queue, Segment
 from trimaran.storage.rules.shards.links import link
@@ -63,7 +64,7 @@ def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool
     """
     if move_to_dead_letters(chunk, segment, why, is_final=is_final):
         return
-    if chunk.work.level < 8 and lifetimes.may_be_over(chunk):
+    if chunk.work.level < KEEP_DEAD_LEVEL and lifetimes.may_be_over(chunk):
         expire(chunk, segment)
     else:
         _keep_dead(chunk, segment, why)
@@ -88,7 +89,7 @@ def expire(chunk: OpenChunk, segment: Segment) -> None:
     if queue.settings.on_expiry == "dead_letter" and _expired_before(segment) < EXPIRED_MOVES_MAX:
         if move_to_dead_letters(chunk, segment, EXPIRED):
             return
-        if chunk.work.level >= 8 and segment.due_ms != DEAD:
+        if chunk.work.level >= KEEP_DEAD_LEVEL and segment.due_ms != DEAD:
             _keep_dead(chunk, segment, EXPIRED)
             return
     history.note(chunk, segment.first, segment.count, history.EXPIRED)
@@ -145,7 +146,7 @@ def move(
     work, queue, record = chunk.work, chunk.queue, chunk.record
     first, count = segment.first, segment.count
     message_id, settings, old = target.next_id, target.settings, record.extras or NO_EXTRAS
-    ttl_ms = lifetimes.own_ttl_ms(chunk, segment) if work.level >= 8 else 0
+    ttl_ms = lifetimes.own_ttl_ms(chunk, segment) if work.level >= LIFETIMES_LEVEL else 0
     extras = Extras(
         group=old.group,
         grouped=settings.groups and bool(old.group),

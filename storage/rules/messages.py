@@ -8,6 +8,7 @@ import msgspec
 
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
+from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation
@@ -85,7 +86,7 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
 
     def change(_: int, piece: Chunk) -> bool:
         _change(work, queue, operation, piece)
-        if work.level >= 8:
+        if work.level >= LIFETIMES_LEVEL:
             _change_lifetime(work, queue, operation, piece, ttl_ms)
         return operation.properties is not None
 
@@ -102,7 +103,7 @@ def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chu
     if is_moved_in_time:
         due_ms = operation.at_ms if operation.at_ms >= 0 else work.now_ms + operation.delay_ms
         segment.due_ms, segment.ready_ms = (due_ms, 0) if due_ms > work.now_ms else (0, work.now_ms)
-    if work.level < 8 and (operation.ttl_ms >= 0 or (is_moved_in_time and segment.due_ms)):
+    if work.level < LIFETIMES_LEVEL and (operation.ttl_ms >= 0 or (is_moved_in_time and segment.due_ms)):
         start_ms = segment.due_ms if segment.due_ms > 0 else work.now_ms
         kept_ms = operation.ttl_ms if operation.ttl_ms > 0 else queue.settings.retention_ms
         extras = msgspec.structs.replace(extras, expires_ms=start_ms + kept_ms)

@@ -22,6 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import TOPIC_DEDUP_LEVEL
 from trimaran.storage.limits import (
     PUBLISH_COPIES_MAX,
     PUBLISH_RUNS_MAX,
@@ -236,7 +237,7 @@ def _place(
     assert queue is not None, "the queue was found earlier in this publish"
     runs = _runs(batches, delivery.wanted)
     shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
-    window_ms = TOPIC_DEDUP_MS if work.level < 8 and topic.fifo and not queue.settings.fifo else 0
+    window_ms = TOPIC_DEDUP_MS if work.level < TOPIC_DEDUP_LEVEL and topic.fifo and not queue.settings.fifo else 0
     placement = place(work, queue, shifted, forms.block, Source(topic.name, topic.next_id - shift, window_ms))
     if isinstance(placement, Refused):
         position = placement.position - shift if placement.position else 0

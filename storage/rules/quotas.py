@@ -9,6 +9,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import MESSAGE_OVERHEAD_LEVEL
 from trimaran.storage.limits import MESSAGE_OVERHEAD_BYTES, QUOTAS_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
@@ -47,7 +48,7 @@ def put_quota(work: UnitOfWork, operation: PutQuota) -> Outcome:
         return Refused(QUOTA_LIMIT, QUOTAS_MAX)
     quotas[quota.pattern] = quota
     _put_table(work, quotas)
-    if work.level >= 8:
+    if work.level >= MESSAGE_OVERHEAD_LEVEL:
         work.state.put(keys.message_overhead_key(quota.pattern), keys.u32(MESSAGE_OVERHEAD_BYTES))
     put_usage(work, quota.pattern, count(work.state, quota))
     return QuotaPut(is_new)
@@ -59,7 +60,7 @@ def delete_quota(work: UnitOfWork, pattern: str) -> Outcome:
     if quotas.pop(pattern, None) is None:
         return Refused(QUOTA_NOT_FOUND)
     _put_table(work, quotas)
-    if work.level >= 8:
+    if work.level >= MESSAGE_OVERHEAD_LEVEL:
         work.state.delete(keys.message_overhead_key(pattern))
     put_usage(work, pattern, count(work.state, Quota(pattern)) if is_for_key(pattern) else Usage())
     return Done()

@@ -16,6 +16,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
+from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import REDRIVE_STEP_MS, REDRIVE_TARGETS_MAX, REDRIVES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
@@ -315,7 +316,7 @@ class _Step:
         if target is queue:
             first_id, count = chunk.id + segment.first, segment.count
             lifetimes.restart(chunk, [segment], work.now_ms)
-            if work.level >= 8 and (ttl_ms := lifetimes.own_ttl_ms(chunk, segment)):
+            if work.level >= LIFETIMES_LEVEL and (ttl_ms := lifetimes.own_ttl_ms(chunk, segment)):
                 self._revived[segment.first, count] = ttl_ms
             segment.token = segment.due_ms = segment.attempts = segment.first_ms = segment.last_ms = 0
             segment.consumer, segment.redriven, segment.ready_ms = "", redrive.task, work.now_ms

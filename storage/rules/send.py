@@ -6,6 +6,7 @@ import struct
 
 import msgspec
 
+from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.refusals import (
     BODY_TOO_LARGE,
@@ -167,7 +168,7 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
         return
     rank = rank_of(queue.settings, batch.options.priority, work.now_ms)
     segment = Segment(0, count, due_ms=due_ms)
-    if batch.options.ttl_ms and work.level >= 8:
+    if batch.options.ttl_ms and work.level >= LIFETIMES_LEVEL:
         lifetimes.write(work, queue.number, message_id, Lifetime(batch.options.ttl_ms))
     work.add_chunk(queue, message_id, Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras))
     if is_plain:
@@ -199,7 +200,7 @@ def _extras(work: UnitOfWork, queue: Queue, batch: Batch, due_ms: int, source: S
     if options is PLAIN and not due_ms and source is None:
         return None
     expires_ms = 0
-    if options.ttl_ms or (due_ms and work.level < 8):
+    if options.ttl_ms or (due_ms and work.level < LIFETIMES_LEVEL):
         expires_ms = (due_ms or work.now_ms) + (options.ttl_ms or queue.settings.retention_ms)
     extras = Extras(
         group=options.group,

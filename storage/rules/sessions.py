@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import SESSION_GRACE_LEVEL
 from trimaran.storage.limits import FORGET_RUNS_MAX, SESSION_GRACE_MS, SESSION_WINDOW_MS
 from trimaran.storage.records import Session
 from trimaran.storage.work.sessions import drop_runs
@@ -28,7 +29,7 @@ def session_due(work: UnitOfWork, timer: bytes, due_ms: int, session: int) -> in
     record = _find(work, session)
     assert record is not None, "a session's timer belongs to a session"
     until_ms = record.last_seen_ms + SESSION_WINDOW_MS
-    if work.level >= 9 and due_ms <= until_ms <= work.now_ms:
+    if work.level >= SESSION_GRACE_LEVEL and due_ms <= until_ms <= work.now_ms:
         until_ms = work.now_ms + SESSION_GRACE_MS
     if until_ms > work.now_ms:
         work.state.delete(timer)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import pairwise
 
+from trimaran.storage.levels import LATE_ACK_LEVEL
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
@@ -45,7 +46,13 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
             else:
                 chunk.reconcile()
         start = ends[-1] if ends else 0
-        if len(stale) > start and type(operation) is Ack and operation.late and claim.token > 0 and work.level >= 8:
+        if (
+            len(stale) > start
+            and type(operation) is Ack
+            and operation.late
+            and claim.token > 0
+            and work.level >= LATE_ACK_LEVEL
+        ):
             followed = forwards.ack(work, queue, claim, operation.notes)
             stale[start:] = [message_id for message_id in stale[start:] if message_id not in followed]
         ends.append(len(stale))

@@ -6,6 +6,7 @@ At level 7 all timers run in the order of their due times. From level 8 on, lane
 from __future__ import annotations
 
 from trimaran.storage import keys
+from trimaran.storage.levels import TIMER_TURNS_LEVEL
 from trimaran.storage.limits import TIMER_TURN_STEPS
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.timers import TimersRun
@@ -25,7 +26,9 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 def run_timers(work: UnitOfWork, steps_max: int) -> Outcome:
     """Run up to `steps_max` steps of the due timers."""
-    return TimersRun(_take_turns(work, steps_max) if work.level >= 8 else _run_lane(work, keys.OLD_LANE, steps_max))
+    return TimersRun(
+        _take_turns(work, steps_max) if work.level >= TIMER_TURNS_LEVEL else _run_lane(work, keys.OLD_LANE, steps_max)
+    )
 
 
 def _take_turns(work: UnitOfWork, steps_max: int) -> int:
@@ -208,7 +211,7 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
     work.state.delete(timer)
     if steps >= steps_max:  # continue after all timers that are already due
         work.set_timer(work.now_ms, kind, keys.u32(number))
-    elif is_queue and work.level >= 8:  # the turns of cancelled delays and lifetimes may be years away
+    elif is_queue and work.level >= TIMER_TURNS_LEVEL:  # the turns of cancelled delays and lifetimes may be years away
         for cancelled in (keys.TIMER_CHUNK, keys.TIMER_EXPIRY, keys.TIMER_LIFETIME):
             lanes.renew_turn(work, keys.lane_of(cancelled, keys.u32(number)), steps)
     return steps

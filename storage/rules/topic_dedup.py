@@ -11,6 +11,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import TOPIC_DEDUP_LEVEL
 from trimaran.storage.limits import PUBLISH_COPIES_MAX, TOPIC_DEDUP_MS
 from trimaran.storage.operations.publish import Publish, Repeat
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
@@ -29,7 +30,7 @@ class DedupResult(NamedTuple):
 def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, batches: list[Batch]) -> DedupResult:
     """Find the messages that repeat an earlier one, of this publish or of another."""
     found = DedupResult([], {})
-    if work.level < 8 or not topic.fifo:
+    if work.level < TOPIC_DEDUP_LEVEL or not topic.fifo:
         return found
     by_group = topic.labels.get(SCOPE_LABEL) == GROUP_SCOPE
     for batch in batches:

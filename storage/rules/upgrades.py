@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import read_level
+from trimaran.storage.levels import UPGRADES_LEVEL, read_level
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.levels import AdoptMigration, CurrentLevel, RaiseLevel
@@ -18,7 +18,9 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
     # Reading `work.level` caches it before the record changes. An earlier raise in this entry is only in the record.
     level = max(work.level, read_level(work.state))
     if operation.level > level:
-        if level < 8 and work.state.get(keys.SHARD_KEY) is not None:  # a new cluster has applied no entry yet
+        if (
+            level < UPGRADES_LEVEL and work.state.get(keys.SHARD_KEY) is not None
+        ):  # a new cluster has applied no entry yet
             work.state.put(keys.UPGRADE_TIME_KEY, keys.u64(work.now_ms))
         level = operation.level
         work.state.put(keys.LEVEL_KEY, keys.u32(level))

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
+from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.records import Chunk, Queue, Segment
 from trimaran.storage.work import bitmaps, history, lifetimes, splits
 from trimaran.storage.work.interfaces import Work
@@ -79,7 +80,7 @@ class OpenChunk:
             self._mark_matches()
         if self.segments:
             self.is_changed = True
-            if lifetimes.may_be_over(self) and work.level >= 8:
+            if lifetimes.may_be_over(self) and work.level >= LIFETIMES_LEVEL:
                 lifetimes.schedule_check(self)
         else:
             if queue.unindexed:

@@ -7,6 +7,7 @@ queue meanwhile, a forward under the receipt's token records its new location fo
 from __future__ import annotations
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import LATE_ACK_LEVEL
 from trimaran.storage.limits import LATE_ACK_MS
 from trimaran.storage.operations.settle import Claim
 from trimaran.storage.records import Forward, Queue, Segment
@@ -19,7 +20,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 def remember(chunk: OpenChunk, segment: Segment, target: Queue, message_id: int) -> None:
     """Record that messages have moved to `target`, with ids from `message_id` on, if they have a valid receipt."""
     work = chunk.work
-    if work.level >= 8 and segment.token < 0:
+    if work.level >= LATE_ACK_LEVEL and segment.token < 0:
         subject = keys.forward_subject(chunk.queue.number, -segment.token, chunk.id + segment.first)
         forward = Forward(segment.count, target.number, message_id, work.now_ms + LATE_ACK_MS)
         work.state.put(keys.forward_key(subject), records.encode(forward))

@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.records import DEAD, NO_EXTRAS, Lifetime, RetentionStart, Segment
 from trimaran.storage.settings import LIMITS
 from trimaran.storage.work.interfaces import ChunkHandle, Work
@@ -74,7 +75,7 @@ def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[Ret
 def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
     """Restart the retention of these messages at `at_ms`. Does nothing at level 7."""
     work, number = chunk.work, chunk.queue.number
-    if work.level < 8 or not segments:
+    if work.level < LIFETIMES_LEVEL or not segments:
         return
     lifetime = read(work, number, chunk.id)
     starts: list[RetentionStart] = []
@@ -118,7 +119,7 @@ def may_be_over(chunk: ChunkHandle) -> bool:
     if record.extras is not None and record.extras.expires_ms:
         if record.extras.expires_ms <= work.now_ms:
             return True
-        if work.level < 8:
+        if work.level < LIFETIMES_LEVEL:
             return False
     return record.sent_ms + chunk.queue.settings.retention_ms <= work.now_ms
 
@@ -128,7 +129,7 @@ def split_by_expiry(chunk: ChunkHandle, segments: list[Segment]) -> tuple[list[S
     if not may_be_over(chunk):
         return [], segments
     work = chunk.work
-    if work.level < 8:
+    if work.level < LIFETIMES_LEVEL:
         return segments, []
     lifetime = read(work, chunk.queue.number, chunk.id)
     over: list[Segment] = []

@@ -17,7 +17,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.levels import read_level
+from trimaran.storage.levels import LIFETIMES_LEVEL, TIMER_TURNS_LEVEL, read_level
 from trimaran.storage.limits import (
     ENTRY_RECEIVE_BYTES_MAX,
     ENTRY_TAKES_MAX,
@@ -174,7 +174,7 @@ class UnitOfWork:
 
     def set_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Set a timer for `due_ms`. See `storage.rules.timers`."""
-        if self.level >= 8:
+        if self.level >= TIMER_TURNS_LEVEL:
             lane = keys.lane_of(kind, subject)
             self.state.put(keys.lane_timer_key(lane, due_ms, subject), PRESENT)
             lanes.ensure_turn(self, lane, due_ms)
@@ -184,7 +184,7 @@ class UnitOfWork:
 
     def cancel_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Cancel a timer, at whichever level it was set."""
-        if self.level >= 8:
+        if self.level >= TIMER_TURNS_LEVEL:
             self.state.delete(keys.lane_timer_key(keys.lane_of(kind, subject), due_ms, subject))
             if not self._has_old_timers:
                 return
@@ -401,7 +401,7 @@ class UnitOfWork:
                 self.state.delete(keys.key_prefix(number, extras.key) + keys.u64(chunk_id))
             if extras.expires_ms:
                 self.cancel_timer(extras.expires_ms, keys.TIMER_EXPIRY, keys.chunk_subject(number, chunk_id))
-        if self.level >= 8:
+        if self.level >= LIFETIMES_LEVEL:
             lifetimes.forget(self, number, chunk_id)
         self.state.delete(keys.entry_key(record.index, number, chunk_id))
 

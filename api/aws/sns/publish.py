@@ -25,6 +25,7 @@ from trimaran.api.aws.sns.checks import TopicMessage, check_publish, check_publi
 from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
 from trimaran.storage.block import encode_block
+from trimaran.storage.levels import SNS_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.publish import Publish as PublishAll
 from trimaran.storage.operations.publish import Published, originals_of
@@ -84,7 +85,7 @@ async def _publish_all(
     topic = info.topic
     if is_fifo(topic):
         messages = _with_dedup_ids(info, messages)
-    version = signature_version(info.labels) if call.shared.level >= 8 else 0  # level 7 cannot store a signing key
+    version = signature_version(info.labels) if call.shared.level >= SNS_LEVEL else 0
     ids = dict(zip(messages, _message_ids(call, topic, messages), strict=True))
     pending, arn = list(messages), location.topic_arn(topic)
     while pending:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.limits import LINK_SPAN
 from trimaran.storage.placement import read_placement
 from trimaran.storage.records import Queue
@@ -21,7 +22,7 @@ from trimaran.storage.work.interfaces import Work
 
 def link(work: Work, names: Sequence[str]) -> None:
     """Record that the distinct `names` were used together. They stay linked when one of them is deleted."""
-    if len(names) < 2 or work.level < 8:
+    if len(names) < 2 or work.level < SHARDS_LEVEL:
         return
     state = work.state
     for position, name in enumerate(names):
@@ -45,7 +46,7 @@ def reachable_queue(work: Work, origin: Queue, name: str) -> Queue | None:
 
 def unlink(work: Work, name: str) -> None:
     """Delete the links of a deleted resource, unless a resource of another kind has the same name."""
-    if work.level < 8 or _exists(work, name):
+    if work.level < SHARDS_LEVEL or _exists(work, name):
         return
     for key in [key for key, _ in work.state.scan(keys.link_key(name, ""))]:
         work.state.delete(key)

@@ -7,6 +7,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import DeleteQueue
@@ -39,7 +40,7 @@ _NAMED = (keys.SCHEDULES, keys.QUEUE_NAMES, keys.TOPICS)
 
 def apply(work: UnitOfWork, operation: ShardOperation) -> Outcome:
     """Apply an operation of the controller."""
-    if work.level < 8:
+    if work.level < SHARDS_LEVEL:
         return Refused(MALFORMED)
     before = read_placement(work.state)
     match operation:
