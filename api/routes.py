@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from trimaran.api.access.rights import Right
 from trimaran.api.admin import backup, health, upgrade
 from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.admin.shards import routes as shards
@@ -29,6 +28,7 @@ from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, browse, flow, holders, problems, search
 from trimaran.api.stream import endpoint as stream_endpoint
+from trimaran.storage.rights import Right
 
 ROUTES: tuple[Route, ...] = (
     # Routes are matched in this order, so the most frequent come first.

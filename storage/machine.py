@@ -67,7 +67,6 @@ from trimaran.storage.operations.registrations import RegistrationOperation
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
-from trimaran.storage.operations.shards.names import names_of
 from trimaran.storage.operations.shards.operations import (
     BeginSplit,
     CleanUpSplit,
@@ -173,7 +172,7 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
         return decode_outcome(encoded), encoded
     # Ownership is checked after the stored outcomes, and its refusal is stored too. So `MOVED` proves that no copy of
     # the operation has taken effect in this shard, or ever will, and the gateway may submit it to another one.
-    if work.ownership is None or work.ownership.owns_all(names_of(operation)):
+    if work.ownership is None or work.ownership.owns_all(operation.resource_names):
         outcome = _dispatch(work, operation, EntryBlock(item.block, item.offset))
     else:
         outcome = Refused(MOVED)
@@ -199,7 +198,7 @@ def _has_effect(outcome: Outcome) -> bool:
 def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> Outcome:
     if is_query(operation) or not operation.is_valid:
         return Refused(MALFORMED)
-    if work.is_paused and type(operation) in backup.PAUSED_OPERATIONS:
+    if work.is_paused and not operation.traits.runs_while_paused:
         return Refused(CLUSTER_PAUSED)
     match operation:
         case Send():
@@ -243,7 +242,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
 def _link(work: UnitOfWork, operation: AnyOperation, outcome: Outcome) -> Outcome:
     """Link the names of an operation that has succeeded, and return its outcome."""
     if type(outcome) is not Refused:
-        links.link(work, names_of(operation))
+        links.link(work, operation.resource_names)
     return outcome
 
 

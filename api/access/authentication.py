@@ -21,7 +21,7 @@ from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_fr
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import AUDITED_RIGHTS, NAMED_RESOURCES, NODE_LOCAL_RIGHTS, AccessKey, Grant, Need, Right
+from trimaran.api.access.rights import AUDITED_RIGHTS, NAMED_RESOURCES, NODE_LOCAL_RIGHTS, AccessKey, Grant
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.access.submitter import AccessErrors
 from trimaran.api.http.memory_budget import reservation_of
@@ -29,6 +29,7 @@ from trimaran.api.http.meter import ABANDONED
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS, read_bytes
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.rights import Need, Right
 
 SERVICE = "trimaran"
 """The service name in signatures of native API requests."""

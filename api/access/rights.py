@@ -1,129 +1,22 @@
 """Authorization: a key's roles grant rights, and its patterns select the queues on which they apply.
 
 Rights are checked twice. Each route requires one (`api.routes`), which is checked before the body is decoded. Then each
-operation, from any API, requires the rights that `needs` lists for every resource that it names.
+operation, from any API, requires the rights that its `required_rights` lists for every resource that it names.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from enum import Enum, auto
 from functools import lru_cache
-from typing import NamedTuple, TypeVar, assert_never
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from trimaran.api.access.request_rates import Excess, Throttle
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
-from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
-from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, MarkRestored, RecordBackup, ResumeCluster
-from trimaran.storage.operations.entry import AnyOperation, Forget, Keyed, Operation
-from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
-from trimaran.storage.operations.messages import (
-    AwaitCompletion,
-    Browse,
-    CancelMessage,
-    ChangeMessage,
-    ExplainMessage,
-    FindMessages,
-    GetHistory,
-    GetMessage,
-)
-from trimaran.storage.operations.publish import Publish
-from trimaran.storage.operations.queues import DeleteQueue, GetQueue, ListQueues, PurgeQueue, PutQueue
-from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
-from trimaran.storage.operations.receive import DeactivateConsumer, Receive
-from trimaran.storage.operations.redrive import (
-    CancelRedrive,
-    GetRedrive,
-    GroupDeadLetters,
-    ListRedrives,
-    PreviewRedrive,
-    RetryDeadLetter,
-    StartRedrive,
-    StepRedrive,
-)
-from trimaran.storage.operations.registrations import (
-    DeleteRegistration,
-    GetRegistration,
-    ListRegistrations,
-    PutRegistration,
-)
-from trimaran.storage.operations.schedules import (
-    DeleteSchedule,
-    FireSchedule,
-    GetSchedule,
-    ListSchedules,
-    PauseSchedule,
-    PutSchedule,
-)
-from trimaran.storage.operations.search import (
-    BrowseByState,
-    FindAbandonedLeases,
-    FindFailingSchedules,
-    FindStuckMessages,
-    ListHolders,
-    ListWaiting,
-    SearchContent,
-    SearchMessages,
-)
-from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Extend, Nack
-from trimaran.storage.operations.shards.operations import (
-    BeginSplit,
-    CleanUpSplit,
-    CopyQuotas,
-    EndSplit,
-    Fence,
-    GetPlacement,
-    GetShardMap,
-    ListNames,
-    ListPart,
-    PutShardMap,
-)
-from trimaran.storage.operations.timers import RunTimers
-from trimaran.storage.operations.topics import (
-    DeleteSubscription,
-    DeleteTopic,
-    GetRoutes,
-    GetTopic,
-    ListSubscriptions,
-    ListTopics,
-    PreviewPublish,
-    PutSubscription,
-    PutTopic,
-)
-from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches
-
-
-class Right(Enum):
-    """A permission that a role can grant."""
-
-    __hash__ = object.__hash__  # members are singletons, and Enum's own hash is slow Python code
-
-    OPEN = auto()
-    """Needs no access key."""
-    OBSERVE = auto()
-    """Read the status of the node and the cluster."""
-    LOOK = auto()
-    """See that a queue exists, with its settings and counts."""
-    READ = auto()
-    """See messages and dead letters, and which consumers hold them, without leasing any."""
-    READ_SCHEDULES = auto()
-    """See schedules, with the messages that they send."""
-    SEND = auto()
-    RECEIVE = auto()
-    """Receive and settle messages."""
-    MANAGE = auto()
-    """Create, change, purge and delete queues; change and cancel single messages."""
-    INSPECT = auto()
-    """Request information that is expensive for the node to compute."""
-    ADMINISTER = auto()
-    """Change the cluster and its access keys."""
-
 
 _ALL = frozenset(Right)
 _MONITOR = frozenset({Right.OBSERVE, Right.LOOK})
@@ -147,111 +40,7 @@ AUDITED_RIGHTS = frozenset({Right.MANAGE, Right.ADMINISTER})
 NAMED_RESOURCES = ("queue", "topic", "schedule", "producer", "consumer")
 """The path parameters that are matched against a key's patterns."""
 
-
-_BOUND = (
-    ListQueues
-    | ListSchedules
-    | ListTopics
-    | ListRegistrations
-    | PreviewRedrive
-    | StartRedrive
-    | RetryDeadLetter
-    | SearchMessages
-)
-_OWNED = PutQueue | PutTopic | PutSchedule | PutRegistration
 _O = TypeVar("_O", bound=Operation)
-
-
-class Need(NamedTuple):
-    """A required right on the resource `name`, or on no particular resource if that is None."""
-
-    right: Right
-    name: str | None = None
-
-
-def needs(operation: AnyOperation) -> Iterator[Need]:
-    """Yield the rights that an operation requires. Every new operation needs a case here."""
-    match operation:
-        case Keyed():
-            yield from needs(operation.operation)
-        case Transaction():
-            for step in operation.steps:
-                yield from needs(step)
-        case Send():
-            yield Need(Right.SEND, operation.queue)
-        case Receive() | Ack() | Nack() | Extend():
-            yield Need(Right.RECEIVE, operation.queue)
-        case Browse() | GetMessage() | FindMessages() | PreviewRedrive() | GroupDeadLetters():  # message contents
-            yield Need(Right.READ, operation.queue)
-        case SearchContent() | ListHolders() | ListWaiting() | BrowseByState():
-            yield Need(Right.READ, operation.queue)
-        case SearchMessages():  # `Grant.bound` restricts the results to the key's queues
-            yield Need(Right.READ)
-        case GetQueue() | GetHistory() | ExplainMessage() | AwaitCompletion() | GetRedrive() | ListRedrives():
-            yield Need(Right.LOOK, operation.queue)
-        case PutQueue():
-            yield Need(Right.MANAGE, operation.queue)
-            before, to = operation.instead_of, operation.settings.dead_letter_queue
-            if to is not None and (before is None or before.dead_letter_queue != to):  # the cluster will send there
-                yield Need(Right.SEND, to)
-        case DeleteQueue() | PurgeQueue() | ChangeMessage() | CancelMessage() | CancelRedrive():
-            yield Need(Right.MANAGE, operation.queue)
-        case RetryDeadLetter():  # `Grant.bound` restricts the destination to the key's queues
-            yield Need(Right.MANAGE, operation.queue)
-        case FindStuckMessages() | FindFailingSchedules():  # submitted by the gateway, which filters the results
-            yield Need(Right.ADMINISTER)
-        case StartRedrive():
-            yield Need(Right.MANAGE, operation.queue)
-            if operation.to:  # otherwise `Grant.bound` restricts the destinations to the key's queues
-                yield Need(Right.SEND, operation.to)
-        case PutSchedule():
-            yield Need(Right.MANAGE, operation.schedule)
-            yield Need(Right.SEND, operation.plan.queue or operation.plan.topic)
-        case DeleteSchedule() | PauseSchedule():
-            yield Need(Right.MANAGE, operation.schedule)
-        case GetSchedule():
-            yield Need(Right.READ_SCHEDULES, operation.schedule)
-        case ListSchedules():  # `Grant.bound` restricts the results
-            yield Need(Right.READ_SCHEDULES)
-        case Publish():
-            yield Need(Right.SEND, operation.topic)
-        case PutTopic() | DeleteTopic() | DeleteSubscription():
-            yield Need(Right.MANAGE, operation.topic)
-        case PutSubscription():
-            yield Need(Right.MANAGE, operation.topic)
-            yield Need(Right.SEND, operation.queue)  # the cluster will send there
-            if operation.dead_letter_queue:
-                yield Need(Right.SEND, operation.dead_letter_queue)
-        case GetTopic() | ListSubscriptions() | PreviewPublish() | GetRoutes():
-            yield Need(Right.LOOK, operation.topic)
-        case (
-            ListQueues() | ListTopics() | ListRegistrations()
-        ):  # `Grant.bound` restricts the results to the key's patterns
-            yield Need(Right.LOOK)
-        case GetRegistration():
-            yield Need(Right.LOOK, operation.id)
-        case PutRegistration() | DeleteRegistration():
-            yield Need(Right.MANAGE, operation.id)
-        case CreateAccessKey() | RevokeAccessKey() | ListAccessKeys() | PutQuota() | DeleteQuota() | ListQuotas():
-            yield Need(Right.ADMINISTER)
-        case RaiseLevel() | AdoptMigration() | FindIdempotencyKey():
-            yield Need(Right.ADMINISTER)
-        case GetBackupStatus():
-            yield Need(Right.LOOK)
-        case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
-            yield Need(Right.ADMINISTER)
-        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
-            yield Need(Right.ADMINISTER)
-        case GetShardMap() | GetPlacement() | ListNames() | ListPart():
-            yield Need(Right.ADMINISTER)
-        case CreateSigningKey() | GetAwsState() | FindAbandonedLeases() | DeactivateConsumer():
-            yield Need(Right.ADMINISTER)  # submitted only by gateways themselves
-        case (
-            RunTimers() | Forget() | FireSchedule() | StepRedrive() | StepIndexing()
-        ):  # submitted only by the leader or a gateway
-            yield Need(Right.ADMINISTER)
-        case _:
-            assert_never(operation)
 
 
 @lru_cache(maxsize=64)
@@ -305,18 +94,22 @@ class Grant(NamedTuple):
     def bound(self, operation: _O) -> _O:
         """Return the operation restricted to this key.
 
-        Listings, searches and redrives get the key's patterns. Operations that count towards a per-key limit get its
-        id.
+        The field `patterns` of listings, searches and redrives gets the key's patterns. The field `owner` of operations
+        that count towards a per-key limit gets its id.
         """
         if self.key is None:
             return operation
-        if isinstance(operation, Receive):
+        if isinstance(operation, Receive):  # it counts only through the index of its filter
             return msgspec.structs.replace(operation, owner=self.key.id) if operation.filter else operation
-        # resources created by admins count towards no quota
-        if isinstance(operation, _OWNED) and ADMIN not in self.key.roles:
-            return msgspec.structs.replace(operation, owner=self.key.id)
-        if isinstance(operation, _BOUND) and ALL_QUEUES not in self.key.queues:
-            return msgspec.structs.replace(operation, patterns=list(self.key.queues))
+        fields = operation.__struct_fields__
+        if "owner" in fields and ADMIN not in self.key.roles:  # resources created by admins count towards no quota
+            operation = msgspec.structs.replace(operation, owner=self.key.id)
+        if (
+            "patterns" in fields
+            and operation.traits.right is not Right.ADMINISTER
+            and ALL_QUEUES not in self.key.queues
+        ):
+            operation = msgspec.structs.replace(operation, patterns=list(self.key.queues))
         return operation
 
     def without_throttle(self) -> Grant:
@@ -327,12 +120,12 @@ class Grant(NamedTuple):
         """Count an operation against the rate limits, or return the limit that it exceeds."""
         if self.throttle is None:
             return None
-        needed = needs(operation)  # type: ignore[arg-type]  # every operation is in the union
+        needed = operation.required_rights()
         return self.throttle.excess(self.owner, frozenset(need.name for need in needed if need.name))
 
     def missing(self, operation: Operation) -> Need | None:
         """Return the first right that the operation requires and the key lacks, or None."""
         if self.key is None:
             return None
-        needed = needs(operation)  # type: ignore[arg-type]  # every operation is in the union
+        needed = operation.required_rights()
         return next((need for need in needed if not self.allows(need)), None)

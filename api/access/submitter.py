@@ -18,7 +18,7 @@ from aiohttp import web
 from trimaran.api.access.audit import with_details
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import Grant, Need
+from trimaran.api.access.rights import Grant
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.client import ClusterClient
@@ -30,6 +30,7 @@ from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.rights import Need
 
 CLIENT = web.AppKey("client", ClusterClient)
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)

@@ -12,7 +12,6 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.authentication import identify
 from trimaran.api.access.checks import is_local
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import Right
 from trimaran.api.access.seal_check import check_against_keys
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.drain import DRAIN
@@ -28,6 +27,7 @@ from trimaran.cluster.client.missing_data import can_get_data, find_missing_data
 from trimaran.cluster.client.problems import Finding, sort_by_severity
 from trimaran.cluster.client.rollout import StartupGate, find_unready_replicas
 from trimaran.cluster.client.status import NodeStatus, Status
+from trimaran.storage.rights import Right
 
 IDENTIFY_TIMEOUT_S = 0.5
 """How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""

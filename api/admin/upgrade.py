@@ -7,7 +7,6 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
@@ -19,6 +18,7 @@ from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.levels import LEVEL_MIN, RESYNC_LEVEL
 from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.rights import Right
 
 RESYNC_VOTERS_MIN = 3
 """A replica pauses while it installs a snapshot, so the others must be a majority without it."""

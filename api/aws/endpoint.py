@@ -23,7 +23,7 @@ from trimaran.api.access import sigv4
 from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import Grant, Right
+from trimaran.api.access.rights import Grant
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.access.submitter import Submitter
 from trimaran.api.aws import protocols, query
@@ -48,6 +48,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.rights import Right
 
 FORM = "application/x-www-form-urlencoded"
 ACTION = web.RequestKey("action", str)

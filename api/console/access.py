@@ -17,8 +17,9 @@ from aiohttp import web
 from trimaran.api.access.authentication import identify
 from trimaran.api.access.checks import is_on_this_machine
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import AccessKey, Grant, Right
+from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.http.public_url import PUBLIC_URL
+from trimaran.storage.rights import Right
 
 COOKIE = "trimaran"
 SESSION_S = 12 * 60 * 60

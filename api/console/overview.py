@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.display.folding import fold_problems
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.responses import ProblemsOut
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.rights import Right
 
 
 async def show(visit: Visit) -> web.Response:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.console import (
     audit_log,
     cluster,
@@ -26,6 +25,7 @@ from trimaran.api.console import (
 )
 from trimaran.api.console.visit import DIRECTORY, HEADERS, RIGHTS, Page
 from trimaran.api.openapi.route import Handler, Route
+from trimaran.storage.rights import Right
 
 PAGES: tuple[Page, ...] = (
     *overview.PAGES,

@@ -10,7 +10,6 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.console import selection
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
@@ -21,6 +20,7 @@ from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import HoldersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import LIST_WAITING_LEVEL
+from trimaran.storage.rights import Right
 
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""

@@ -14,7 +14,6 @@ from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview import flow
 from trimaran.api.overview.batches import in_batches
@@ -22,6 +21,7 @@ from trimaran.api.overview.flow_history import STEP_S, TIERS, Direction, FlowHis
 from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.rights import Right
 
 PAGE = 100
 SPARK_EVERY = 3

@@ -9,7 +9,6 @@ from urllib.parse import unquote
 
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
@@ -17,6 +16,7 @@ from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, Redrives
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import REASON_TYPE_LEVEL
 from trimaran.storage.queries.reason_types import reason_type
+from trimaran.storage.rights import Right
 
 GROUPS_MAX = 50
 """The maximum number of reasons shown, most frequent first."""

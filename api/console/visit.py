@@ -20,7 +20,7 @@ from yarl import URL
 
 from trimaran.api.access.authentication import GRANT, authorize_and_handle
 from trimaran.api.access.cross_site import reject_cross_site
-from trimaran.api.access.rights import AccessKey, Need, Right
+from trimaran.api.access.rights import AccessKey
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.console.access import SignInNeededError, authenticate
 from trimaran.api.console.display import formatting, setting_fields
@@ -35,6 +35,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import levels
 from trimaran.storage.levels import BROWSE_BY_STATE_LEVEL
+from trimaran.storage.rights import Need, Right
 
 if TYPE_CHECKING:
     from jinja2 import Environment

@@ -9,7 +9,6 @@ from aiohttp import web
 
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.new_keys import new_id, new_secret
-from trimaran.api.access.rights import Right
 from trimaran.api.access.sealing import SealError
 from trimaran.api.http.fields import Time, describe, text
 from trimaran.api.http.problem import SERVER, Problem, invalid
@@ -26,6 +25,7 @@ from trimaran.storage.operations.access_keys import (
     RevokeAccessKey,
 )
 from trimaran.storage.records import AccessKey
+from trimaran.storage.rights import Right
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
 
 Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]

@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import SETTINGS, respond
@@ -19,6 +18,7 @@ from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.status import Status
+from trimaran.storage.rights import Right
 
 _T = TypeVar("_T")
 

@@ -13,7 +13,6 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import add_details
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
@@ -24,6 +23,7 @@ from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.shards.removal import shards_to_drain
+from trimaran.storage.rights import Right
 
 MEMBERSHIP_REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)

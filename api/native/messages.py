@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.rights import Grant, Need, Right
+from trimaran.api.access.rights import Grant
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import encode_document, encode_list
@@ -48,6 +48,7 @@ from trimaran.storage.operations.messages import (
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.work.history import EVENTS, QUEUE_EVENTS
 
 

@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
@@ -28,6 +27,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, Sample
 from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
+from trimaran.storage.rights import Right
 
 DRY_RUN_MESSAGES_MAX = 10
 """Maximum number of messages in a dry run. The response explains every pair of message and subscription."""

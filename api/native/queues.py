@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
@@ -31,6 +30,7 @@ from trimaran.storage.operations.queues import (
     QueuePutWhilePaused,
 )
 from trimaran.storage.operations.refusals import SETTINGS_CHANGED, Refused
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import QueueSettings, contradiction, malformed
 from trimaran.storage.settings import out_of_range as setting_out_of_range
 

@@ -8,7 +8,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, read, respond
@@ -16,6 +15,7 @@ from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route, put_responses
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.records import Quota, Usage
+from trimaran.storage.rights import Right
 from trimaran.storage.roles import is_pattern
 
 LIMIT_MAX = 2**53 - 1

@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN, Drain
@@ -42,6 +41,7 @@ from trimaran.storage.block import messages_in
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, RECEIVE_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.rights import Right
 
 Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the consumer.", least=0)]
 ACK_APPLIED_MS = 1000

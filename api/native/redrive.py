@@ -11,7 +11,6 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import CHANGE
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Id, Time, describe, ref
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.refusal_table import REFUSALS
@@ -47,6 +46,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.redrive import joined
 from trimaran.storage.records import Redrive, RedriveFilter
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 SCANS_MAX = 100

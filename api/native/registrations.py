@@ -8,7 +8,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, describe, text
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, integer, read, respond
@@ -25,6 +24,7 @@ from trimaran.storage.operations.registrations import (
     PutRegistration,
     RegistrationList,
 )
+from trimaran.storage.rights import Right
 
 _Text = Annotated[str, text(REGISTRATION_TEXT_BYTES_MAX, least=0)]
 _Waiting = Annotated[Count, describe("For a consumer, the number of its receives that are waiting now.")]

@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Count, Id, QueueName, RoutingKey, Time, TopicName, describe
 from trimaran.api.http.problem import SERVER, invalid, out_of_range
@@ -41,6 +40,7 @@ from trimaran.storage.operations.schedules import (
 )
 from trimaran.storage.options import SCHEDULE_NAME, Options, Plan
 from trimaran.storage.records import Schedule
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 NEXT_OCCURRENCES = 5

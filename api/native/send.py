@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Duplicate, Id, Time
 from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
 from trimaran.api.http.request import queue_name, read_either, respond, too_large
@@ -25,6 +24,7 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Run
+from trimaran.storage.rights import Right
 
 MESSAGES_PER_SLICE = 64
 """Number of messages encoded between chances to yield to the event loop. This takes up to 5 ms with the largest

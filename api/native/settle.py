@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
@@ -31,8 +30,8 @@ from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.settle_retries import PieceSubmitter
 from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
-from trimaran.storage.operations.checks import SPANS_MAX, spans_of
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack, spans_of
+from trimaran.storage.rights import Right
 
 NACKS_PER_OPERATION = 100
 """Maximum messages in one nack operation. Moving a message to a dead-letter queue costs several times as much as an

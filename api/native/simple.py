@@ -8,7 +8,6 @@ from typing import Any, Literal, TypedDict
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Id, Time
@@ -39,6 +38,7 @@ from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import QueueSettings
 
 QUEUE = "default"

@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
 from trimaran.api.http.problem import SERVER, invalid, refused
 from trimaran.api.http.request import (
@@ -43,6 +42,7 @@ from trimaran.storage.operations.topics import (
     SubscriptionInfo,
     TopicInfo,
 )
+from trimaran.storage.rights import Right
 
 _DeadLetterQueue = Annotated[QueueName | None, describe("Takes the messages that the queue rejects.")]
 _DedupScope = Annotated[

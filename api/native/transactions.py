@@ -12,7 +12,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, QueueName
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
@@ -37,6 +36,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Transaction, count_messages
+from trimaran.storage.rights import Right
 
 # A transaction is applied in one tick, which may block a shard's event loop for at most 100 ms. The gateway knows
 # neither the queues' settings nor their chunks, so it assumes the worst. The costs are CPU time, measured by

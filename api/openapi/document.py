@@ -12,7 +12,6 @@ import msgspec
 from aiohttp import web
 
 from trimaran import __version__
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import QueueName, TopicName
 from trimaran.api.http.problem import ProblemOut
 from trimaran.api.http.request import APPLIED_INDEX, JSON, MESSAGE_ID_MAX, MSGPACK, STALENESS_MS, respond_json
@@ -22,6 +21,7 @@ from trimaran.api.openapi.route import CONSISTENCY, Parameter, Route
 from trimaran.api.openapi.schemas import schemas
 from trimaran.storage.limits import CONSUMER_BYTES_MAX
 from trimaran.storage.options import SCHEDULE_NAME
+from trimaran.storage.rights import Right
 from trimaran.storage.roles import KEY_ID
 from trimaran.storage.roles import PATTERN as NAME_PATTERN
 

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.request import MESSAGE_ID_MAX
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
+from trimaran.storage.rights import Right
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Parameter = dict[str, Any]

@@ -9,13 +9,13 @@ from aiohttp import web
 
 from trimaran.api.access.audit import AUDIT, TIMEOUT_MS
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.request import integer, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import KEPT, ChangeRecord
+from trimaran.storage.rights import Right
 
 
 class DetailOut(msgspec.Struct):

@@ -10,7 +10,6 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import check_queue, choice, integer, queue_name, respond
@@ -21,6 +20,7 @@ from trimaran.api.native.submit import query
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
 from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.search import BrowseByState, MessageSummary
+from trimaran.storage.rights import Right
 
 LIMIT_DEFAULT, LIMIT_MAX = 50, 200
 QUERIES_MAX = 60

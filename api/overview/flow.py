@@ -8,7 +8,6 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import choice, queue_name, respond
@@ -18,6 +17,7 @@ from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.rights import Right
 
 HISTORY = web.AppKey("flow_history", FlowHistory)
 SPANS = {"15m": 15 * 60, "2h": 2 * 3600, "1d": 86_400, "3d": 3 * 86_400}

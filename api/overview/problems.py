@@ -18,7 +18,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.rights import Right
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
@@ -33,6 +32,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
 from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import MINUTE_MS
 
 BACKLOG_AGE_MS = 15 * MINUTE_MS

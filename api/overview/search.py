@@ -13,7 +13,6 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, check_queue, integer, respond
@@ -28,6 +27,7 @@ from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
+from trimaran.storage.rights import Right
 
 FOUND_MAX = 100
 """The maximum number of results of each kind. More than that calls for a narrower search."""

@@ -23,10 +23,9 @@ from trimaran.api.stream.subscriptions import Subscription
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.presence import Consumer
-from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.receive import DeactivateConsumer
 from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
-from trimaran.storage.operations.settle import Extend
+from trimaran.storage.operations.settle import SPANS_MAX, Extend
 
 TIMEOUT_MS = 2000
 """The timeout of each step. A step that waited for a leader would not leave the consumer any time to reconnect."""

@@ -9,7 +9,6 @@ from aiohttp import web
 from trimaran.api.access.authentication import GRANT, identify
 from trimaran.api.access.cross_site import reject_foreign_origin
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import Right
 from trimaran.api.http.connection import Upgrade
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.openapi.route import Route
@@ -18,6 +17,7 @@ from trimaran.api.stream.stream import SHUTTING_DOWN, Stream
 from trimaran.api.stream.streams import STREAMS
 from trimaran.api.stream.websocket import accept_key
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.rights import Right
 
 _KEY = re.compile(r"[A-Za-z0-9+/]{22}==", re.ASCII)
 _SUBPROTOCOL = "Sec-WebSocket-Protocol"

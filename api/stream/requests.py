@@ -6,7 +6,6 @@ import time
 from functools import partial
 from typing import Any
 
-from trimaran.api.access.rights import Need, Right
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.request import JSON, check_idempotency_key, check_queue, parse, parse_large, too_large
@@ -17,6 +16,7 @@ from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
 from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.rights import Need, Right
 
 _NO_OPTIONS = frames.Options()
 

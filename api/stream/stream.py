@@ -11,7 +11,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from trimaran.api.access.authentication import no_key, sign_in
-from trimaran.api.access.rights import Grant, Need, Right
+from trimaran.api.access.rights import Grant
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_queue, parse, too_large
@@ -27,6 +27,7 @@ from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.operations.queues import GetQueue
+from trimaran.storage.rights import Need, Right
 
 if TYPE_CHECKING:
     import asyncio

@@ -42,7 +42,7 @@ from trimaran.cluster.runtime.process import forever
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
-from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.command import Returns, level_of
 from trimaran.storage.operations.entry import (
     ITEM_HEADER,
     Forget,
@@ -63,7 +63,6 @@ from trimaran.storage.operations.refusals import (
     UPGRADE_NOT_FINISHED,
     Refused,
 )
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.operations.settle import Claim, Nack
 
 TIMED_OUT = "the cluster did not answer in time"

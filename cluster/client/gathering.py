@@ -43,10 +43,6 @@ _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] 
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
 
-_GATHERED = frozenset(
-    {*_PAGES, FindFailingSchedules, FindStuckMessages, ListQuotas, GetRegistration, ListRegistrations, GetBackupStatus}
-)
-
 
 class RefusedError(Exception):
     """One shard has refused its part, and that refusal is the outcome of the whole query."""
@@ -54,11 +50,6 @@ class RefusedError(Exception):
     def __init__(self, refusal: Refused) -> None:
         super().__init__(refusal.code)
         self.refusal = refusal
-
-
-def is_gathered(operation: Operation) -> bool:
-    """Whether the result of an operation comes from several shards."""
-    return type(operation) in _GATHERED or (type(operation) is SearchMessages and not operation.queue)
 
 
 async def all_of(awaitables: Iterable[Awaitable[_T]]) -> list[_T]:
@@ -83,7 +74,7 @@ class Gathering(NamedTuple):
     """Like `ask`, but returns None instead of raising. It is for details that shard 0's response can do without."""
 
     async def answer(self, query: Operation) -> Outcome:
-        """Return the merged outcome of a query for which `is_gathered` is true. Raises `RefusedError`."""
+        """Return the merged outcome of a query that spans the shards. Raises `RefusedError`."""
         match query:
             case ListQueues() | ListTopics() | ListSchedules():
                 return await self._list(query)
@@ -97,8 +88,10 @@ class Gathering(NamedTuple):
                 return await self._registrations(query)
             case GetBackupStatus():
                 return await self._backup_status(query)
-            case _:
+            case ListQuotas():
                 return await self._quotas()
+            case _:
+                raise TypeError(f"{type(query).__name__} spans the shards, so `Gathering` needs a merge for it")
 
     async def _part(self, shard: int, query: Listing) -> Outcome | None:
         return await self.ask(shard, ListPart(self.steps, query, shard))

@@ -26,12 +26,11 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import join_blocks, split_block
 from trimaran.storage.limits import QUEUES_MAX
-from trimaran.storage.operations.checks import SPANS_MAX, spans_of
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent, SentRun
-from trimaran.storage.operations.settle import Ack, Claim, Settled
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled, spans_of
 
 if TYPE_CHECKING:
     from typing_extensions import TypeIs

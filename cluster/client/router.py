@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.gathering import Gathering, RefusedError, all_of, is_gathered
+from trimaran.cluster.client.gathering import Gathering, RefusedError, all_of
 from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.outage import Outage
 from trimaran.cluster.client.own_replicas import OwnReplicas
@@ -47,13 +47,11 @@ from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.layout import Layout, socket_name
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Keyed, Operation, Outcome, OutcomeT
+from trimaran.storage.operations.entry import Keyed, Operation, Outcome, OutcomeT, is_query
 from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, MOVED, Refused
-from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
-from trimaran.storage.operations.shards.names import names_of
 from trimaran.storage.operations.shards.operations import CurrentShardMap, GetShardMap
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import ShardMap
@@ -244,9 +242,9 @@ class ShardRouter(ClusterClient):
     def _route(self, operation: Operation, block: bytes, timeout_ms: int) -> Awaitable[Reply[Any]]:
         if not self.data_shards:
             return self.submit_to(0, operation, block, timeout_ms=timeout_ms)
-        if is_gathered(operation):
+        if operation.spans_shards and is_query(operation):
             return self._gather(operation, timeout_ms)
-        names = names_of(operation)
+        names = operation.resource_names
         if not names:
             return self._submit_unnamed(operation, block, timeout_ms)
         shard = self.routes.shard_of(names[0])
@@ -271,14 +269,13 @@ class ShardRouter(ClusterClient):
         """Submit an operation to shard 0, and pass its effect on to the data shards if they need it."""
         inner = operation.operation if type(operation) is Keyed else operation
         reply = await self.submit_to(0, operation, block, timeout_ms=timeout_ms)
-        is_quota = isinstance(inner, PutQuota | DeleteQuota)
-        if type(reply.outcome) is Refused or not (is_quota or isinstance(inner, PutRegistration | DeleteRegistration)):
+        if type(reply.outcome) is Refused or not inner.spans_shards:
             return reply
         # The leader has reported any earlier map before this reply. The controller updates the shards of later ones.
         if self.is_map_outdated:
             with suppress(ClusterError):
                 await self.read_map(timeout_ms=SIDE_TIMEOUT_MS)
-        if is_quota:
+        if isinstance(inner, PutQuota | DeleteQuota):
             await QuotaCopier(self.ask_optional, self.recovery_count).copy(list(self.data_shards))
         else:
             await all_of(self.ask_optional(shard, inner) for shard in self.data_shards)
@@ -330,8 +327,8 @@ class ShardRouter(ClusterClient):
         return ClusterClient.read_local(self.client_of(shard), query, timeout_ms=timeout_ms)
 
     async def _read_local(self, query: Operation, timeout_ms: int) -> LocalReadResponse[Any]:
-        if not (self.data_shards and is_gathered(query)):
-            names = names_of(query) if self.data_shards else ()
+        if not (self.data_shards and query.spans_shards):
+            names = query.resource_names if self.data_shards else ()
             return await self.read_local_in(
                 self.routes.shard_of(names[0]) if names else 0, query, timeout_ms=timeout_ms
             )

@@ -16,7 +16,7 @@ from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
 
 CHEAP_COST_MAX = ENTRY_COST_MAX // 8
-"""The highest cost (`storage.operations.checks.cost_of`) at which a request still counts as cheap."""
+"""The highest cost (`storage.operations.traits.Cost`) at which a request still counts as cheap."""
 
 UNAPPLIED_ENTRIES_MAX = 2
 """Maximum number of unapplied entries with costly requests: one is replicated while the other is applied."""

@@ -15,13 +15,7 @@ import msgspec
 import structlog
 
 from trimaran.storage.operations.entry import Keyed, Operation
-from trimaran.storage.operations.publish import Publish
-from trimaran.storage.operations.queues import PutQueue
-from trimaran.storage.operations.redrive import RetryDeadLetter, StartRedrive
-from trimaran.storage.operations.schedules import PutSchedule
-from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend
-from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Transaction
 
 STORE_FULL = "store_full"
@@ -47,17 +41,6 @@ SIZE_LIMIT_REMEDY = (
 )
 
 _log = structlog.get_logger()
-
-_ADDING = (Send, Publish, PutQueue, PutTopic, PutSubscription, PutSchedule, StartRedrive, RetryDeadLetter)
-
-
-def adds_data(operation: Operation) -> bool:
-    """Whether an operation adds data, and is therefore refused while the disks are full."""
-    if type(operation) is Keyed:
-        operation = operation.operation
-    return type(operation) in _ADDING or (
-        type(operation) is Transaction and any(type(step) is Send for step in operation.steps)
-    )
 
 
 def without_notes(operation: Operation) -> Operation:

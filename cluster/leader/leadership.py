@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from functools import partial
 from math import inf
 
 import msgspec
@@ -23,7 +24,6 @@ from trimaran.cluster.leader.disk_space import (
     HANDOVER_BACKOFF_S,
     STORE_FULL,
     ClusterDiskSpace,
-    adds_data,
     without_notes,
 )
 from trimaran.cluster.leader.dispatcher import GatewayRequest
@@ -48,7 +48,6 @@ from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STE
 from trimaran.storage.lookup import find_queue, spread
 from trimaran.storage.machine import Result
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.checks import cost_of
 from trimaran.storage.operations.entry import (
     Forget,
     Operation,
@@ -59,24 +58,19 @@ from trimaran.storage.operations.entry import (
     is_query,
 )
 from trimaran.storage.operations.messages import MessageStatus
-from trimaran.storage.operations.publish import Publish
-from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.receive import Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationList
 from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases, ListWaiting, WaitingList
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish
-from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.operations.traits import QueueLayout
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.shards import is_misrouted
-
-_DATA_OPERATIONS = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
-"""Operations that only move messages, and change nothing that needs a full tick."""
 
 
 class _Proposal(msgspec.Struct):
@@ -111,6 +105,7 @@ class Leadership:
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
         self._costly = CostlyRequests()
+        self._layout = QueueLayout(partial(_has_per_message_cost, store), partial(spread, store))
         self._forgets: dict[int, bytes | memoryview] = {}
         self._proposals: dict[int, _Proposal] = {}
         self._data_entries: set[int] = set()
@@ -207,7 +202,7 @@ class Leadership:
             items += self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")
         if not (requests or items):
             return
-        is_data_entry = not items and _DATA_OPERATIONS.issuperset([type(request.inner) for request in requests])
+        is_data_entry = not items and all(request.inner.only_moves_messages for request in requests)
         items.extend(self._forgets.values())
         self._forgets.clear()
         owners: list[GatewayRequest | None] = [None] * len(items)
@@ -255,7 +250,7 @@ class Leadership:
         cost_left = ENTRY_COST_MAX - len(chosen)
         while self._pending:
             request = next(iter(self._pending.values()))
-            cost = cost_of(request.operation, self._handles_messages_singly, self._spread)
+            cost = request.operation.cost(self._layout)
             line = self._costly.line_of(request, cost)
             if line is None and chosen and (bytes_left < len(request.raw) or cost_left < cost):
                 break
@@ -266,7 +261,7 @@ class Leadership:
             if request.is_damaged:
                 self._outbox.reply(request, Refused(refusals.DAMAGED))
                 continue
-            if is_full and adds_data(request.operation):
+            if is_full and request.operation.adds_data:
                 self._outbox.reply(request, Refused(STORE_FULL, self._disk_space.reserve_bytes))
                 continue
             if is_full and (stripped := without_notes(request.operation)) is not request.operation:
@@ -291,7 +286,7 @@ class Leadership:
         self._matching.run()
         routed = self._router.routed
         while routed:
-            cost = cost_of(routed[0][0].operation, self._handles_messages_singly, self._spread)
+            cost = routed[0][0].operation.cost(self._layout)
             if chosen and (bytes_left < len(routed[0][0].raw) or cost_left < cost):
                 break
             request, refused = routed.popleft()
@@ -312,17 +307,6 @@ class Leadership:
     def _has_moved(self, queue: str) -> bool:
         """Whether another shard serves a queue. Receives from it are logged: only the log can refuse them safely."""
         return self._ownership is not None and not self._ownership.owns(queue)
-
-    def _handles_messages_singly(self, name: str) -> bool:
-        """Whether a queue must handle messages one by one, to deduplicate by content or to evict on overflow."""
-        queue = find_queue(self._store, name)
-        if queue is None:
-            return False
-        settings = queue.settings
-        return settings.overflow != "reject" or (settings.dedup_window_ms > 0 and settings.dedup_by == "content")
-
-    def _spread(self, name: str, claim: Claim) -> int:
-        return spread(self._store, name, claim.message_id, claim.count)
 
     def applied(self, index: int, term: int, result: Result) -> None:
         """Respond to the requests in an applied entry, and to receives that were waiting for a queue that it
@@ -475,3 +459,12 @@ class Leadership:
         if self._due_ms < inf and self._clock.anchored and not self._clock.is_waiting:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
         return max(wakeup_s, self.lingers_until_s)
+
+
+def _has_per_message_cost(store: Store, name: str) -> bool:
+    """Whether a queue must handle messages one by one, to deduplicate by content or to evict on overflow."""
+    queue = find_queue(store, name)
+    if queue is None:
+        return False
+    settings = queue.settings
+    return settings.overflow != "reject" or (settings.dedup_window_ms > 0 and settings.dedup_by == "content")

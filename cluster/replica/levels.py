@@ -20,10 +20,10 @@ from trimaran.cluster.raft.names import shard_of
 from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, read_level
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.required_level import level_of
 
 
 class UnsupportedLevelError(UnusableError):

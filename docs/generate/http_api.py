@@ -9,12 +9,13 @@ from docs.generate import live
 from docs.generate.markup import anchor, codes, fenced, inline, prose, table
 from docs.generate.operator_examples import OPERATOR_EXAMPLES
 from docs.generate.schemas import Schema, describe, fields, type_of
-from trimaran.api.access.rights import ROLES, Right
+from trimaran.api.access.rights import ROLES
 from trimaran.api.http.request import JSON
 from trimaran.api.openapi.document import document, template
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Route
 from trimaran.api.routes import ROUTES
+from trimaran.storage.rights import Right
 
 _SECTIONS = {
     "send": "Messages",

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, READ_ONLY_ROLES_LEVEL
 from trimaran.storage.limits import ACCESS_NOTE_BYTES_MAX, ACCESS_PATTERNS_MAX, ACCESS_SEALED_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import AccessKey, Quota
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
+from trimaran.storage.rights import Right
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, READ_ONLY_ROLES, ROLES, is_pattern
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=operation_tag):
+class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
     """Create an access key. See `storage.records.AccessKey`."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     id: str
     sealed: bytes
@@ -36,9 +48,24 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=operation_ta
             and fits(self.note, ACCESS_NOTE_BYTES_MAX)
         )
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return READ_ONLY_ROLES_LEVEL if any(role in READ_ONLY_ROLES for role in self.roles) else LEVEL_MIN
 
-class RevokeAccessKey(Command[Done], frozen=True, tag=operation_tag):
+
+class RevokeAccessKey(Command[Done], frozen=True, tag=27):
     """Revoke an access key."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     id: str
 
@@ -46,20 +73,22 @@ class RevokeAccessKey(Command[Done], frozen=True, tag=operation_tag):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class ListAccessKeys(Returns["AccessKeyList"], frozen=True, tag=operation_tag):
+class ListAccessKeys(Returns["AccessKeyList"], frozen=True, tag=51):
     """List all access keys, by id."""
+
+    traits = Traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD)
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class AccessKeyCreated(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class AccessKeyCreated(msgspec.Struct, array_like=True, frozen=True, tag=18):
     """The access key was created. A retry of the operation returns the key that was created first."""
 
     key: AccessKey
 
 
-class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=51):
     """All access keys, and all quotas."""
 
     keys: list[AccessKey]

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.limits import TIME_END_MS
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import LastBackup, Restore
+from trimaran.storage.rights import Right
 
 ID_GAP_MAX = 2**51
 """At a thousand ids per millisecond, this covers a backup that is 70 years old. JSON parsers lose ids above 2^53."""
 
 
-class RecordBackup(Command[Done], frozen=True, tag=operation_tag):
+class RecordBackup(Command[Done], frozen=True, tag=120):
     """Record that a restore point was written, so that an overdue backup can be reported."""
+
+    traits = CommandTraits(
+        BACKUP_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     at_ms: int
     every_ms: int = 0
@@ -26,15 +38,35 @@ class RecordBackup(Command[Done], frozen=True, tag=operation_tag):
         return 0 < self.at_ms < TIME_END_MS and 0 <= self.every_ms < TIME_END_MS
 
 
-class ForgetBackups(Command[Done], frozen=True, tag=operation_tag):
+class ForgetBackups(Command[Done], frozen=True, tag=121):
     """Delete the record of the last backup, so that no further one is expected."""
 
+    traits = CommandTraits(
+        BACKUP_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
-class MarkRestored(Command[Done], frozen=True, tag=operation_tag):
+
+class MarkRestored(Command[Done], frozen=True, tag=122):
     """Pause a restored cluster, and skip the message ids that the original may have used after the backup.
 
     A restore appends this operation to the log. It takes effect for the operations that follow it.
     """
+
+    traits = CommandTraits(
+        BACKUP_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     id_gap: int
     remove_keys: bool
@@ -47,15 +79,27 @@ class MarkRestored(Command[Done], frozen=True, tag=operation_tag):
         return 0 <= self.id_gap <= ID_GAP_MAX and 0 <= self.restored_to_ms < TIME_END_MS
 
 
-class ResumeCluster(Command[Done], frozen=True, tag=operation_tag):
+class ResumeCluster(Command[Done], frozen=True, tag=123):
     """End the pause after a restore. This has no effect on a cluster that is not paused."""
 
+    traits = CommandTraits(
+        BACKUP_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
-class GetBackupStatus(Returns["BackupStatus"], frozen=True, tag=operation_tag):
+
+class GetBackupStatus(Returns["BackupStatus"], frozen=True, tag=124):
     """Read the records of the last backup and the last restore."""
 
+    traits = Traits(BACKUP_LEVEL, Right.OBSERVE, Scope.ALL_SHARDS)
 
-class BackupStatus(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+
+class BackupStatus(msgspec.Struct, array_like=True, frozen=True, tag=124):
     """The last backup and the last restore, if any."""
 
     backup: LastBackup | None = None

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from typing import ClassVar, Generic, TypeVar
 
 import msgspec
 
-from trimaran.storage.operations.tags import outcome_tag
+from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Traits
+from trimaran.storage.rights import Need, Right
 
 _OutcomeT_co = TypeVar("_OutcomeT_co", covariant=True)
 
@@ -18,15 +20,86 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
     result of `submit`.
     """
 
+    traits: ClassVar[Traits]
+    """Every subclass declares its own, or the import of `storage.operations.entry` fails."""
+
+    @property
+    def level_of_values(self) -> int:
+        """The level that its values need. Override it for a field or a value that is newer than the operation."""
+        return LEVEL_MIN
+
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """The distinct names of its queues, topics and schedules, with its subject first.
+
+        They select its shard, and an operation with several of them links them.
+        """
+        scope = self.traits.scope
+        return (getattr(self, scope.field),) if scope.field and not scope.spans_shards else ()
+
+    @property
+    def spans_shards(self) -> bool:
+        """Whether it concerns all shards. See `Scope.ALL_SHARDS`."""
+        return self.traits.scope.spans_shards
+
+    def required_rights(self) -> list[Need]:
+        """Return the rights that an access key needs. The right to administer applies to the whole cluster."""
+        right, field = self.traits.right, self.traits.scope.field
+        return [Need(right, getattr(self, field) if field and right is not Right.ADMINISTER else None)]
+
+    @property
+    def adds_data(self) -> bool:
+        """Whether it is refused while the disks are full."""
+        return False
+
+    @property
+    def only_moves_messages(self) -> bool:
+        """See `CommandTraits`."""
+        return False
+
+    def cost(self, layout: QueueLayout) -> int:
+        """See `Cost`."""
+        return 1
+
 
 class Command(Returns[_OutcomeT_co], frozen=True):
     """An operation that changes the state: the leader appends it to the log, and every replica applies it."""
+
+    traits: ClassVar[CommandTraits]
 
     @property
     def is_valid(self) -> bool:
         """Whether its values are safe to apply. A value that crashed the rules would crash every replica."""
         return True
 
+    @property
+    def adds_data(self) -> bool:
+        """See `Returns`."""
+        return self.traits.adds_data
 
-class Done(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    @property
+    def only_moves_messages(self) -> bool:
+        """See `CommandTraits`."""
+        return self.traits.only_moves_messages
+
+    def cost(self, layout: QueueLayout) -> int:
+        """See `Cost`."""
+        return self.traits.cost(self, layout)
+
+
+def level_of(operation: Returns[object]) -> int:
+    """Return the lowest level (`storage.levels`) that can carry an operation or a query.
+
+    Gateways and the leader refuse an operation above the cluster's level, so the log never holds an entry that a
+    replica of an older release would reject, or would apply while ignoring a field.
+    """
+    return max(operation.traits.level, operation.level_of_values)
+
+
+def distinct(*names: str | None) -> tuple[str, ...]:
+    """Return the names that are not empty, each once, for `Returns.resource_names`."""
+    return tuple(dict.fromkeys(filter(None, names)))
+
+
+class Done(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """The operation succeeded and has no result."""

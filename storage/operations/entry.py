@@ -4,7 +4,7 @@ An *operation* is proposed by the leader and applied by every replica. A *query*
 writes nothing. Both produce an *outcome*. A rule that rejects an operation returns `Refused`; it never raises.
 
 Each subject has a module in this package, which ends with unions of its operations, queries and outcomes. This module
-combines them. `storage.operations.tags` lists their tags.
+combines them. It also checks their tags (`storage.operations.tags`) and traits (`storage.operations.traits`).
 
 The connection between gateway and shard uses the same encoding as the Raft log, so a shard proposes the bytes that it
 received without re-encoding them:
@@ -30,11 +30,12 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
 from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
 from trimaran.storage.operations.backup import BackupOperation, BackupStatus, GetBackupStatus
-from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import (
     AdoptMigration,
@@ -61,10 +62,12 @@ from trimaran.storage.operations.search import (
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
 from trimaran.storage.operations.shards.operations import ShardOperation, ShardOutcome, ShardQuery
-from trimaran.storage.operations.tags import check_unique, operation_tag
+from trimaran.storage.operations.tags import check_tags
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, Traits, check_traits, fixed_cost
 from trimaran.storage.operations.transactions import Committed, Transaction
+from trimaran.storage.rights import Need, Right
 
 if TYPE_CHECKING:
     from typing_extensions import TypeIs, TypeVar
@@ -77,8 +80,18 @@ ENTRY_KIND = 0
 # --- operations: proposed, logged, applied by every replica -----------------------------------------------------------
 
 
-class Forget(Command[Done], frozen=True, tag=operation_tag):
+class Forget(Command[Done], frozen=True, tag=10):
     """Delete the session's stored outcomes with a `seq` below `below`. The gateway has received all of them."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     below: int
 
@@ -99,8 +112,25 @@ ClientOperation = Send | Receive | SettleOperation | Publish | Transaction | Man
 """An operation that a client can request, without the `Keyed` wrapper."""
 
 
-class Keyed(Command[Any], frozen=True, tag=operation_tag):
-    """Apply an operation at most once for the client's `Idempotency-Key`. The outcome is that of `operation`."""
+def _cost_of_keyed(keyed: Keyed, layout: QueueLayout) -> int:
+    return keyed.operation.cost(layout)
+
+
+class Keyed(Command[Any], frozen=True, tag=11):
+    """Apply an operation at most once for the client's `Idempotency-Key`. The outcome is that of `operation`.
+
+    Its level, names, rights and cost are those of `operation` too.
+    """
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=_cost_of_keyed,
+    )
 
     key: bytes
     """The 16-byte digest of the idempotency key."""
@@ -114,6 +144,25 @@ class Keyed(Command[Any], frozen=True, tag=operation_tag):
     def is_valid(self) -> bool:
         """See `Command`."""
         return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX)
+
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return level_of(self.operation)
+
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return self.operation.resource_names
+
+    @property
+    def adds_data(self) -> bool:
+        """See `Returns`."""
+        return self.operation.adds_data
+
+    def required_rights(self) -> list[Need]:
+        """See `Returns`."""
+        return self.operation.required_rights()
 
 
 Change = (
@@ -205,8 +254,10 @@ else:  # before Python 3.13, only the type checker's `TypeVar` takes a default
 
 # --- encoding ---------------------------------------------------------------------------------------------------------
 
-check_unique(get_args(AnyOperation))
-check_unique(get_args(Outcome))
+check_tags(get_args(AnyOperation))
+check_tags(get_args(Outcome))
+for _kind in get_args(AnyOperation):
+    check_traits(_kind, Traits if _kind in _QUERIES else CommandTraits)
 
 _encoder = msgspec.msgpack.Encoder()
 _operation_decoder: msgspec.msgpack.Decoder[AnyOperation] = msgspec.msgpack.Decoder(AnyOperation)

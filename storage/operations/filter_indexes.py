@@ -6,9 +6,11 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done
-from trimaran.storage.operations.tags import operation_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
 from trimaran.storage.records import PartlyIndexed
+from trimaran.storage.rights import Right
 
 
 class Matched(msgspec.Struct, array_like=True, frozen=True):
@@ -24,8 +26,18 @@ class Matched(msgspec.Struct, array_like=True, frozen=True):
     """For each filter index number, the last message whose matching timed out. It counts as not matching."""
 
 
-class StepIndexing(Command[Done], frozen=True, tag=operation_tag):
+class StepIndexing(Command[Done], frozen=True, tag=30):
     """Store filter matches. Proposed by the leader, and ignored unless `step` is the queue's next indexing step."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     number: int
     """The queue's number."""

@@ -4,15 +4,27 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import UPGRADES_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.rights import Right
 
 LEVEL_NUMBER_MAX = 65_535
 """Upper bound of any level, also of those that only later releases implement."""
 
 
-class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=operation_tag):
+class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=90):
     """Raise the level, from the next log entry on. A level that is already as high is kept."""
+
+    traits = CommandTraits(
+        UPGRADES_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     level: int
 
@@ -21,26 +33,43 @@ class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=operation_tag):
         """See `Command`."""
         return 0 < self.level <= LEVEL_NUMBER_MAX
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return self.level
 
-class CurrentLevel(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+
+class CurrentLevel(msgspec.Struct, array_like=True, frozen=True, tag=90):
     """The level after a `RaiseLevel`."""
 
     level: int
 
 
-class AdoptMigration(Command[Done], frozen=True, tag=operation_tag):
+class AdoptMigration(Command[Done], frozen=True, tag=91):
     """Declare valid the state of the replicas that had applied `applied_index` when they were migrated."""
+
+    traits = CommandTraits(
+        UPGRADES_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     applied_index: int
 
 
-class FindIdempotencyKey(Returns["IdempotencyKeyFound"], frozen=True, tag=operation_tag):
+class FindIdempotencyKey(Returns["IdempotencyKeyFound"], frozen=True, tag=92):
     """Look up the idempotency record under the digest `key`."""
+
+    traits = Traits(UPGRADES_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
 
     key: bytes
 
 
-class IdempotencyKeyFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class IdempotencyKeyFound(msgspec.Struct, array_like=True, frozen=True, tag=92):
     """The fingerprint of the request that is stored under the key; None if there is none."""
 
     fingerprint: bytes | None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -13,14 +14,25 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.receive import MessageMetadata
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Event
+from trimaran.storage.rights import Right
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class ChangeMessage(Command[Done], frozen=True, tag=operation_tag):
+class ChangeMessage(Command[Done], frozen=True, tag=12):
     """Edit a message that is not leased. -1 and None leave a field unchanged."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     message_id: int
@@ -46,8 +58,18 @@ class ChangeMessage(Command[Done], frozen=True, tag=operation_tag):
         )
 
 
-class CancelMessage(Command[Done], frozen=True, tag=operation_tag):
+class CancelMessage(Command[Done], frozen=True, tag=13):
     """Delete one message, in any state. If it is leased, its receipt becomes stale."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     message_id: int
@@ -61,8 +83,10 @@ class CancelMessage(Command[Done], frozen=True, tag=operation_tag):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class Browse(Returns["MessageList"], frozen=True, tag=operation_tag):
+class Browse(Returns["MessageList"], frozen=True, tag=34):
     """List messages in any state, without leasing them, by id."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
 
     queue: str
     after: int
@@ -70,15 +94,19 @@ class Browse(Returns["MessageList"], frozen=True, tag=operation_tag):
     limit: int
 
 
-class GetMessage(Returns["MessageList"], frozen=True, tag=operation_tag):
+class GetMessage(Returns["MessageList"], frozen=True, tag=35):
     """Get one message, in any state, as a list of one."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
 
     queue: str
     message_id: int
 
 
-class FindMessages(Returns["MessageList"], frozen=True, tag=operation_tag):
+class FindMessages(Returns["MessageList"], frozen=True, tag=36):
     """List the messages with the producer-assigned `key`, by id."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
 
     queue: str
     key: str
@@ -87,22 +115,28 @@ class FindMessages(Returns["MessageList"], frozen=True, tag=operation_tag):
     limit: int
 
 
-class GetHistory(Returns["MessageHistory"], frozen=True, tag=operation_tag):
+class GetHistory(Returns["MessageHistory"], frozen=True, tag=37):
     """Get the recorded history of a message."""
 
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+
     queue: str
     message_id: int
 
 
-class ExplainMessage(Returns["Reasons"], frozen=True, tag=operation_tag):
+class ExplainMessage(Returns["Reasons"], frozen=True, tag=38):
     """Explain why a message is not being delivered."""
 
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+
     queue: str
     message_id: int
 
 
-class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=operation_tag):
+class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
     """Wait up to `wait_ms` until a message is removed or dead-lettered, then return its status."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
 
     queue: str
     message_id: int
@@ -152,13 +186,13 @@ class FinalState(msgspec.Struct, array_like=True, frozen=True):
     """Its state there (as in `MessageInfo`), its final state there, or "deleted" if that queue was deleted."""
 
 
-class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=34):
     """Messages in order of id. Their bodies are in the accompanying block."""
 
     messages: list[MessageInfo]
 
 
-class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
     """Events of one message, the oldest first."""
 
     sent_ms: int
@@ -171,7 +205,7 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=outcome_t
     """The message's final state, if it has left the queue."""
 
 
-class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=56):
     """The current or final state of a message, and its consumer's note."""
 
     message_id: int
@@ -199,7 +233,7 @@ class Reason(msgspec.Struct, array_like=True, frozen=True):
     """The consumer, group or limit that blocks the message."""
 
 
-class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=36):
     """Everything that currently blocks a message's delivery. If there are no reasons, it only waits for its turn."""
 
     state: str

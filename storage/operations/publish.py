@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
 from trimaran.storage.options import Run
 from trimaran.storage.records import Original, Routed
+from trimaran.storage.rights import Right
 
 
 class Target(msgspec.Struct, array_like=True, frozen=True):
@@ -24,8 +26,22 @@ class Target(msgspec.Struct, array_like=True, frozen=True):
     dead_letter_queue: str = ""
 
 
-class Publish(Command["Published"], frozen=True, tag=operation_tag):
+def _cost_of_publish(publish: Publish, layout: QueueLayout) -> int:
+    return max(1, len(publish.runs)) * max(1, sum(len(target.wanted) for target in publish.targets or ()))
+
+
+class Publish(Command["Published"], frozen=True, tag=19):
     """Send messages atomically to the queues of all matching subscriptions. The messages are in the item's block."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.SEND,
+        Scope.TOPIC,
+        adds_data=True,
+        runs_while_paused=False,
+        only_moves_messages=True,
+        cost=_cost_of_publish,
+    )
 
     topic: str
     count: int
@@ -51,8 +67,13 @@ class Publish(Command["Published"], frozen=True, tag=operation_tag):
         """See `Command`."""
         return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return SNS_LEVEL if self.external_ids else LEVEL_MIN
 
-class Published(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+
+class Published(msgspec.Struct, array_like=True, frozen=True, tag=11):
     """The messages were published."""
 
     message_id: int
@@ -71,7 +92,7 @@ class Repeat(msgspec.Struct, array_like=True, frozen=True):
     original: Original
 
 
-class PublishedWithRepeats(Published, frozen=True, tag=outcome_tag):
+class PublishedWithRepeats(Published, frozen=True, tag=100):
     """The outcome of a publish in which a fifo topic recognised duplicates. Returned from level 8 on.
 
     The ids of the duplicates stay unused, and `routed` lists the copies of their originals as duplicates.

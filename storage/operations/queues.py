@@ -4,17 +4,30 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.levels import LEVEL_MIN, LONG_SQS_SETTING_LEVEL, QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
+from trimaran.storage.limits import TAGS_MAX
+from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Counts
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, malformed, out_of_range
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class PutQueue(Command["QueuePut"], frozen=True, tag=operation_tag):
+class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """Create a queue, or replace its settings."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     settings: QueueSettings
@@ -38,9 +51,41 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=operation_tag):
             and contradiction(self.queue, settings) is None
         )
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
+        return max(
+            LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
+            QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,
+            UNUSED_QUEUES_LEVEL if any(each.delete_unused_after_ms for each in compared) else LEVEL_MIN,
+        )
 
-class DeleteQueue(Command[Done], frozen=True, tag=operation_tag):
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(self.queue, self.settings.dead_letter_queue)
+
+    def required_rights(self) -> list[Need]:
+        """Also require the right to send to a new dead-letter queue, because the cluster will send there."""
+        before, to = self.instead_of, self.settings.dead_letter_queue
+        if to is None or (before is not None and before.dead_letter_queue == to):
+            return [Need(Right.MANAGE, self.queue)]
+        return [Need(Right.MANAGE, self.queue), Need(Right.SEND, to)]
+
+
+class DeleteQueue(Command[Done], frozen=True, tag=2):
     """Delete a queue and all its messages."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     pause: bool = False
@@ -49,8 +94,18 @@ class DeleteQueue(Command[Done], frozen=True, tag=operation_tag):
     """Refuse unless this is the id of the last message that arrived."""
 
 
-class PurgeQueue(Command["Purged"], frozen=True, tag=operation_tag):
+class PurgeQueue(Command["Purged"], frozen=True, tag=3):
     """Delete all messages of a queue, including leased ones."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     pause: bool = False
@@ -62,14 +117,18 @@ class PurgeQueue(Command["Purged"], frozen=True, tag=operation_tag):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class GetQueue(Returns["QueueInfo"], frozen=True, tag=operation_tag):
+class GetQueue(Returns["QueueInfo"], frozen=True, tag=32):
     """Get a queue's settings and counts."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
 
     queue: str
 
 
-class ListQueues(Returns["QueueList"], frozen=True, tag=operation_tag):
+class ListQueues(Returns["QueueList"], frozen=True, tag=33):
     """List queues by name. A page has fewer than `limit` queues if their records are large."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""
@@ -83,7 +142,7 @@ class ListQueues(Returns["QueueList"], frozen=True, tag=operation_tag):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=3):
     """The queue now has the requested settings."""
 
     created: bool
@@ -94,17 +153,17 @@ class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Whether its dead-letter queue is configured but does not exist yet."""
 
 
-class QueuePutWhilePaused(QueuePut, frozen=True, tag=outcome_tag):
+class QueuePutWhilePaused(QueuePut, frozen=True, tag=125):
     """The queue now has the requested settings, except that it is still paused. From level 8."""
 
 
-class Purged(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Purged(msgspec.Struct, array_like=True, frozen=True, tag=4):
     """`count` messages were deleted."""
 
     count: int
 
 
-class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
     """The current settings and counts of a queue."""
 
     queue: str
@@ -130,7 +189,7 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The id of the last message that was sent or moved here. Ids count up from 1."""
 
 
-class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):
     """Queues in order of name."""
 
     queues: list[QueueInfo]

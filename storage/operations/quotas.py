@@ -4,14 +4,26 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Quota, Usage
+from trimaran.storage.rights import Right
 from trimaran.storage.roles import is_pattern
 
 
-class PutQuota(Command["QuotaPut"], frozen=True, tag=operation_tag):
+class PutQuota(Command["QuotaPut"], frozen=True, tag=70):
     """Set a quota, or replace the one of the same pattern. See `storage.records.Quota`."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ALL_SHARDS,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     quota: Quota
 
@@ -21,24 +33,36 @@ class PutQuota(Command["QuotaPut"], frozen=True, tag=operation_tag):
         return is_pattern(self.quota.pattern) and min(msgspec.structs.astuple(self.quota)[1:]) >= 0
 
 
-class DeleteQuota(Command[Done], frozen=True, tag=operation_tag):
+class DeleteQuota(Command[Done], frozen=True, tag=71):
     """Delete a quota."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ALL_SHARDS,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     pattern: str
 
 
-class ListQuotas(Returns["QuotaList"], frozen=True, tag=operation_tag):
+class ListQuotas(Returns["QuotaList"], frozen=True, tag=72):
     """List all quotas by pattern, with their usage."""
 
+    traits = Traits(LEVEL_MIN, Right.ADMINISTER, Scope.ALL_SHARDS)
 
-class QuotaPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+
+class QuotaPut(msgspec.Struct, array_like=True, frozen=True, tag=70):
     """The quota is set."""
 
     created: bool
     """Whether no quota with this pattern existed before."""
 
 
-class QuotaList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class QuotaList(msgspec.Struct, array_like=True, frozen=True, tag=72):
     """Quotas, and the usage of each."""
 
     quotas: list[Quota]

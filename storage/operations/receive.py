@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, PRESENCE_LEVEL, RECEIVE_LIMITS_LEVEL
 from trimaran.storage.limits import (
     ACCESS_KEY_ID_MAX,
     BATCH_MESSAGES_MAX,
@@ -16,12 +17,23 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command, Done
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
 from trimaran.storage.records import DeadLetterInfo
+from trimaran.storage.rights import Right
 
 
-class Receive(Command["Received"], frozen=True, tag=operation_tag):
+class Receive(Command["Received"], frozen=True, tag=5):
     """Lease ready messages. The outcome may have no deliveries."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.RECEIVE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=False,
+        only_moves_messages=True,
+        cost=fixed_cost,
+    )
 
     queue: str
     messages_max: int
@@ -77,9 +89,24 @@ class Receive(Command["Received"], frozen=True, tag=operation_tag):
             is_plain and self.messages_max == 1 + len(self.others) and 0 < min(self.others) <= max(self.others) < ID_END
         )
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return RECEIVE_LIMITS_LEVEL if self.bytes_max or self.one_per_group else LEVEL_MIN
 
-class DeactivateConsumer(Command[Done], frozen=True, tag=operation_tag):
+
+class DeactivateConsumer(Command[Done], frozen=True, tag=151):
     """If this is the active consumer of a single-active queue, let another take over once no message is leased."""
+
+    traits = CommandTraits(
+        PRESENCE_LEVEL,
+        Right.ADMINISTER,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     consumer: str
@@ -122,7 +149,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True):
     """None if all options have their defaults."""
 
 
-class Received(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Received(msgspec.Struct, array_like=True, frozen=True, tag=6):
     """The leased messages. Their bodies are in the accompanying block."""
 
     token: int

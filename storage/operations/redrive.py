@@ -2,19 +2,38 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, RETRY_DEAD_LETTER_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
-from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.command import Command, Done, Returns, distinct
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Redrive, RedriveFilter
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 EVERY_LETTER = RedriveFilter()
+_REASON_TYPE = re.compile(r'"reason_type"\s*:')
 
 
-class StartRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
+def _level_of_filter(selected: RedriveFilter) -> int:
+    return REASON_TYPE_LEVEL if _REASON_TYPE.search(selected.dead) else LEVEL_MIN
+
+
+class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     """Start a task that moves dead letters of a queue to other queues."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     to: str = ""
@@ -43,9 +62,33 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
             and 0 <= (self.last_id or 0) < ID_END
         )
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return _level_of_filter(self.filter)
 
-class CancelRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(self.queue, self.to)
+
+    def required_rights(self) -> list[Need]:
+        """Also require the right to send to `to`. Without one, `patterns` restricts the destinations."""
+        return [Need(Right.MANAGE, self.queue), *(Need(Right.SEND, name) for name in distinct(self.to))]
+
+
+class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
     """Stop a task, leaving moved messages where they are. Succeeds if the task has already ended."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     task: int
@@ -56,8 +99,18 @@ class CancelRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
         return 0 <= self.task < ID_END
 
 
-class RetryDeadLetter(Command["Retried"], frozen=True, tag=operation_tag):
+class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
     """Move one dead letter back to its source queue, without a task."""
+
+    traits = CommandTraits(
+        RETRY_DEAD_LETTER_LEVEL,
+        Right.MANAGE,
+        Scope.QUEUE,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     queue: str
     message_id: int
@@ -70,8 +123,18 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=operation_tag):
         return 0 <= self.message_id < ID_END
 
 
-class StepRedrive(Command[Done], frozen=True, tag=operation_tag):
+class StepRedrive(Command[Done], frozen=True, tag=25):
     """Move a batch of a task's messages. Proposed by the leader, and ignored unless `step` is the task's next step."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=False,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     number: int
     """The queue's number."""
@@ -91,21 +154,27 @@ class StepRedrive(Command[Done], frozen=True, tag=operation_tag):
     """If set, the task cannot continue, and this is the refusal code."""
 
 
-class GetRedrive(Returns["RedriveTask"], frozen=True, tag=operation_tag):
+class GetRedrive(Returns["RedriveTask"], frozen=True, tag=47):
     """Get one task."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
 
     queue: str
     task: int
 
 
-class ListRedrives(Returns["RedriveTasks"], frozen=True, tag=operation_tag):
+class ListRedrives(Returns["RedriveTasks"], frozen=True, tag=48):
     """List the latest tasks of a queue, the newest first."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
 
     queue: str
 
 
-class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=operation_tag):
+class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
     """Count the messages that a task would move, in one bounded scan."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
 
     queue: str
     to: str = ""
@@ -114,36 +183,48 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=operation_tag):
     """Only ids above this one."""
     patterns: list[str] = []
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return _level_of_filter(self.filter)
 
-class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=operation_tag):
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(self.queue, self.to)
+
+
+class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
     """Count dead letters by reason and source queue, in one bounded scan."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
 
     queue: str
     after: int = 0
     """Only ids above this one."""
 
 
-class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=16):
     """A redrive task, and the queue that it belongs to."""
 
     queue: str
     redrive: Redrive
 
 
-class Retried(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Retried(msgspec.Struct, array_like=True, frozen=True, tag=117):
     """The queue that a retried dead letter is in now, and its id there."""
 
     queue: str
     message_id: int
 
 
-class RedriveTasks(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RedriveTasks(msgspec.Struct, array_like=True, frozen=True, tag=48):
     """Tasks of a queue, the newest first."""
 
     tasks: list[RedriveTask]
 
 
-class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=49):
     """Messages that a task would move."""
 
     looked: int
@@ -172,7 +253,7 @@ class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
     """When the last of them was dead-lettered."""
 
 
-class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=50):
     """Groups of dead letters."""
 
     groups: list[DeadLetterGroup]

@@ -5,10 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.operations.messages import FinalState
-from trimaran.storage.operations.tags import outcome_tag
 
 
-class Refused(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Refused(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """The operation was rejected, and nothing changed."""
 
     code: str

@@ -6,16 +6,28 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Registration
+from trimaran.storage.rights import Right
 
 Kind = Literal["producer", "consumer"]
 
 
-class PutRegistration(Command["RegistrationPut"], frozen=True, tag=operation_tag):
+class PutRegistration(Command["RegistrationPut"], frozen=True, tag=28):
     """Register a producer or a consumer, or change its name and type."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.REGISTRATION,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     kind: Kind
     id: str
@@ -34,8 +46,18 @@ class PutRegistration(Command["RegistrationPut"], frozen=True, tag=operation_tag
         )
 
 
-class DeleteRegistration(Command[Done], frozen=True, tag=operation_tag):
+class DeleteRegistration(Command[Done], frozen=True, tag=29):
     """Delete the registration of a producer or consumer. Its messages and leases are not affected."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.REGISTRATION,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     kind: Kind
     id: str
@@ -46,15 +68,19 @@ class DeleteRegistration(Command[Done], frozen=True, tag=operation_tag):
         return fits(self.id, CONSUMER_BYTES_MAX)
 
 
-class GetRegistration(Returns["RegistrationList"], frozen=True, tag=operation_tag):
+class GetRegistration(Returns["RegistrationList"], frozen=True, tag=54):
     """Get one producer or consumer, as a list of one."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.REGISTRATION)
 
     kind: Kind
     id: str
 
 
-class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=operation_tag):
+class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=55):
     """List producers or consumers by id."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.ALL_SHARDS)
 
     kind: Kind
     after: str = ""
@@ -67,7 +93,7 @@ class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=operation_
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class RegistrationPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RegistrationPut(msgspec.Struct, array_like=True, frozen=True, tag=19):
     """The producer or consumer is registered."""
 
     created: bool
@@ -76,7 +102,7 @@ class RegistrationPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_
     """Whether its name or type changed."""
 
 
-class RegistrationList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RegistrationList(msgspec.Struct, array_like=True, frozen=True, tag=54):
     """Producers or consumers in order of id."""
 
     registrations: list[Registration]

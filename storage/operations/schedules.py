@@ -4,16 +4,28 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import ID_END
-from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.publish import Target
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.options import SCHEDULE_NAME, Plan
 from trimaran.storage.records import Schedule
+from trimaran.storage.rights import Need, Right
 
 
-class PutSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
+class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     """Create a schedule, or replace its plan."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.SCHEDULE,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     schedule: str
     plan: Plan
@@ -25,26 +37,65 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
         """See `Command`."""
         return SCHEDULE_NAME.fullmatch(self.schedule) is not None and self.plan.is_valid
 
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(self.schedule, self.plan.queue, self.plan.topic)
 
-class DeleteSchedule(Command[Done], frozen=True, tag=operation_tag):
+    def required_rights(self) -> list[Need]:
+        """Also require the right to send to its queue or topic, because the cluster will send there."""
+        return [Need(Right.MANAGE, self.schedule), Need(Right.SEND, self.plan.queue or self.plan.topic)]
+
+
+class DeleteSchedule(Command[Done], frozen=True, tag=21):
     """Delete a schedule. Messages that it has sent are not affected."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.SCHEDULE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     schedule: str
 
 
-class PauseSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
+class PauseSchedule(Command["SchedulePut"], frozen=True, tag=31):
     """Pause or resume a schedule."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.SCHEDULE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     schedule: str
     paused: bool
 
 
-class FireSchedule(Command["ScheduleFired"], frozen=True, tag=operation_tag):
+class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):
     """Send a schedule's message, which is in the item's block. Proposed by the leader when a run is due.
 
     The operation is ignored unless `version` and `due_ms` still match the schedule. Each run therefore happens once,
     even across leader changes.
     """
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.SCHEDULE,
+        adds_data=False,
+        runs_while_paused=False,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     schedule: str
     version: int
@@ -68,14 +119,18 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=operation_tag):
         return 0 <= self.due_ms < ID_END and -1 <= self.next_ms < ID_END
 
 
-class GetSchedule(Returns["ScheduleInfo"], frozen=True, tag=operation_tag):
+class GetSchedule(Returns["ScheduleInfo"], frozen=True, tag=44):
     """Get one schedule."""
+
+    traits = Traits(LEVEL_MIN, Right.READ_SCHEDULES, Scope.SCHEDULE)
 
     schedule: str
 
 
-class ListSchedules(Returns["ScheduleList"], frozen=True, tag=operation_tag):
+class ListSchedules(Returns["ScheduleList"], frozen=True, tag=45):
     """List schedules by name; fewer than `limit` when their messages are large."""
+
+    traits = Traits(LEVEL_MIN, Right.READ_SCHEDULES, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""
@@ -87,7 +142,7 @@ class ListSchedules(Returns["ScheduleList"], frozen=True, tag=operation_tag):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=14):
     """The schedule now has the requested plan."""
 
     created: bool
@@ -100,7 +155,7 @@ class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag)
     """As in `storage.records.Schedule`."""
 
 
-class ScheduleFired(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class ScheduleFired(msgspec.Struct, array_like=True, frozen=True, tag=15):
     """The result of a schedule's run."""
 
     what: str
@@ -109,13 +164,13 @@ class ScheduleFired(msgspec.Struct, array_like=True, frozen=True, tag=outcome_ta
     """
 
 
-class ScheduleInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class ScheduleInfo(msgspec.Struct, array_like=True, frozen=True, tag=44):
     """The current state of a schedule."""
 
     schedule: Schedule
 
 
-class ScheduleList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class ScheduleList(msgspec.Struct, array_like=True, frozen=True, tag=45):
     """Schedules in order of name."""
 
     schedules: list[Schedule]

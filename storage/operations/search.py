@@ -6,17 +6,27 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.operations.command import Returns
+from trimaran.storage.levels import (
+    BROWSE_BY_STATE_LEVEL,
+    LEVEL_MIN,
+    LIST_WAITING_LEVEL,
+    PRESENCE_LEVEL,
+    STUCK_QUERIES_LEVEL,
+)
+from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.settle import Claim
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import Scope, Traits
+from trimaran.storage.rights import Right
 
 LAST_NUMBER = 2**32 - 1
 """The highest number that a queue can have."""
 
 
-class SearchMessages(Returns["MessagesFound"], frozen=True, tag=operation_tag):
+class SearchMessages(Returns["MessagesFound"], frozen=True, tag=80):
     """Find messages by id, by producer-assigned key or by leasing consumer, in a limited number of queues per call."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.ALL_SHARDS)
 
     text: str
     """A key, or the name of a consumer."""
@@ -29,9 +39,21 @@ class SearchMessages(Returns["MessagesFound"], frozen=True, tag=operation_tag):
     patterns: list[str] = []
     """Only queues whose names match one of these (`storage.roles.matches`); if empty, all queues."""
 
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(self.queue)
 
-class SearchContent(Returns["ContentFound"], frozen=True, tag=operation_tag):
+    @property
+    def spans_shards(self) -> bool:
+        """See `Returns`."""
+        return not self.queue
+
+
+class SearchContent(Returns["ContentFound"], frozen=True, tag=81):
     """Find messages of a queue whose body, key or attributes contain a text, in one bounded scan."""
+
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
 
     queue: str
     text: str
@@ -40,20 +62,26 @@ class SearchContent(Returns["ContentFound"], frozen=True, tag=operation_tag):
     """Only ids above this one."""
 
 
-class ListHolders(Returns["HolderList"], frozen=True, tag=operation_tag):
+class ListHolders(Returns["HolderList"], frozen=True, tag=82):
     """List the consumers that hold leases in a queue."""
 
+    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+
     queue: str
 
 
-class ListWaiting(Returns["WaitingList"], frozen=True, tag=operation_tag):
+class ListWaiting(Returns["WaitingList"], frozen=True, tag=131):
     """List the consumers whose receives are waiting for messages of a queue. Only the leader knows them."""
 
+    traits = Traits(LIST_WAITING_LEVEL, Right.READ, Scope.QUEUE)
+
     queue: str
 
 
-class BrowseByState(Returns["Browsed"], frozen=True, tag=operation_tag):
+class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     """List summaries of messages in one bounded scan: by id, or by due time and id if they are leased or delayed."""
+
+    traits = Traits(BROWSE_BY_STATE_LEVEL, Right.READ, Scope.QUEUE)
 
     queue: str
     state: Literal["", "ready", "leased", "delayed", "dead"] = ""
@@ -80,7 +108,7 @@ class MessageSummary(msgspec.Struct, array_like=True, frozen=True):
     """The reason of its latest nack, or "lease expired"; empty if it is dead or has not failed."""
 
 
-class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=130):
     """Messages in the order of the listing."""
 
     messages: list[MessageSummary]
@@ -100,7 +128,7 @@ class WaitingConsumer(msgspec.Struct, array_like=True):
     has_filter: bool = False
 
 
-class WaitingList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class WaitingList(msgspec.Struct, array_like=True, frozen=True, tag=131):
     """Waiting consumers in order of name. `more` is the number of waiting receives that they do not include."""
 
     consumers: list[WaitingConsumer]
@@ -121,7 +149,7 @@ class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     """The content around the matching text."""
 
 
-class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Search results, and where to continue."""
 
     messages: list[FoundMessage]
@@ -129,7 +157,7 @@ class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_ta
     """The `start` for the next query; None if all queues have been searched."""
 
 
-class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=81):
     """Messages that contain the text, and the last id that was scanned."""
 
     messages: list[FoundMessage]
@@ -150,15 +178,17 @@ class Holder(msgspec.Struct, array_like=True):
     until_ms: int
 
 
-class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
     """Consumers with leases, oldest lease first. `more` is the number of leased messages that they do not include."""
 
     holders: list[Holder]
     more: int
 
 
-class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=operation_tag):
+class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=150):
     """List the leases of consumers in one bounded scan. The leader leaves out those that are subscribed."""
+
+    traits = Traits(PRESENCE_LEVEL, Right.ADMINISTER, Scope.QUEUE)
 
     queue: str
     consumers: list[str]
@@ -166,7 +196,7 @@ class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=operation
     """The `AbandonedLeases.resume` of the previous scan."""
 
 
-class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=150):
     """The leases that one scan has found. The consumers in `present` have abandoned none."""
 
     claims: list[Claim]
@@ -182,16 +212,25 @@ SearchOutcome = MessagesFound | ContentFound | HolderList | WaitingList | Browse
 # --- stuck work: blocked FIFO groups, messages that keep failing, and failing schedules -------------------------------
 
 
-class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=operation_tag):
+class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=115):
     """Inspect a bounded number of messages in each of `queues`."""
+
+    traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
 
     queues: list[str]
     blocked_before_ms: int
     """Report only FIFO groups that have been blocked since before this time."""
 
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(*self.queues)
 
-class FindFailingSchedules(Returns["FailingSchedules"], frozen=True, tag=operation_tag):
+
+class FindFailingSchedules(Returns["FailingSchedules"], frozen=True, tag=116):
     """Find the schedules whose last run failed, in one page of schedules."""
+
+    traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""
@@ -223,7 +262,7 @@ class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
     """The first message of the FIFO group that has been blocked longest."""
 
 
-class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=115):
     """Results for a prefix of the requested queues, in the same order. It has at least one unless none was asked."""
 
     queues: list[StuckQueue]
@@ -244,7 +283,7 @@ class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
     """Whether it will never run again."""
 
 
-class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=116):
     """Failing schedules in order of name."""
 
     schedules: list[FailingSchedule]

@@ -4,13 +4,31 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
 from trimaran.storage.options import Run
+from trimaran.storage.rights import Right
 
 
-class Send(Command["Sent"], frozen=True, tag=operation_tag):
+def _cost_of_send(send: Send, layout: QueueLayout) -> int:
+    if send.count > 1 and layout.has_per_message_cost(send.queue):
+        return send.count
+    return max(1, sum([run.count if run.options.key or run.options.dedup_id else 1 for run in send.runs]))
+
+
+class Send(Command["Sent"], frozen=True, tag=4):
     """Add messages to a queue atomically. Their bodies are in the item's block."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.SEND,
+        Scope.QUEUE,
+        adds_data=True,
+        runs_while_paused=False,
+        only_moves_messages=True,
+        cost=_cost_of_send,
+    )
 
     queue: str
     count: int
@@ -37,7 +55,7 @@ class SentRun(msgspec.Struct, array_like=True, frozen=True):
     """When they were sent. For duplicates, this is derived from the queue's current deduplication window."""
 
 
-class Sent(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Sent(msgspec.Struct, array_like=True, frozen=True, tag=5):
     """The messages were sent."""
 
     message_id: int

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
+    CHUNK_MESSAGES_MAX,
+    ENTRY_COST_MAX,
     HOLD_MS_MAX,
     ID_END,
     NOTE_BYTES_MAX,
@@ -13,7 +18,14 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.rights import Right
+
+SPAN_COST = 4
+"""The cost of each span that scattered claims touch. Its chunk may have 256 segments, and is rewritten in full."""
+
+SPANS_MAX = ENTRY_COST_MAX // SPAN_COST
+"""Maximum spans that a gateway puts into one ack or extend."""
 
 
 class Claim(msgspec.Struct, array_like=True, frozen=True):
@@ -33,8 +45,34 @@ def _are_notes(notes: dict[int, str]) -> bool:
     return len(notes) <= BATCH_MESSAGES_MAX and all(fits(note, NOTE_BYTES_MAX) for note in notes.values())
 
 
-class Ack(Command["Settled"], frozen=True, tag=operation_tag):
+def spans_of(claims: Iterable[Claim]) -> set[int]:
+    """Return the *spans* in which the claims begin. A span is an aligned range of ids the size of a full chunk."""
+    return {claim.message_id // CHUNK_MESSAGES_MAX for claim in claims}
+
+
+def _cost_of_claims(operation: Ack | Extend, layout: QueueLayout) -> int:
+    queue, claims = operation.queue, operation.claims
+    records = [1 if each.count == 1 else layout.count_records(queue, each.message_id, each.count) for each in claims]
+    spans = len(spans_of(claims)) if len(records) > 1 else 0
+    return max(sum(records), SPAN_COST * spans) + len(operation.notes)
+
+
+def _cost_of_nack(nack: Nack, layout: QueueLayout) -> int:
+    return 2 * sum(claim.count for claim in nack.claims)  # each may change a dead-letter queue as well
+
+
+class Ack(Command["Settled"], frozen=True, tag=6):
     """Acknowledge processed messages: delete those that are still leased under their claim's token."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.RECEIVE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=True,
+        cost=_cost_of_claims,
+    )
 
     queue: str
     claims: list[Claim]
@@ -49,8 +87,18 @@ class Ack(Command["Settled"], frozen=True, tag=operation_tag):
         return _are_valid(self.claims) and _are_notes(self.notes)
 
 
-class Nack(Command["Settled"], frozen=True, tag=operation_tag):
+class Nack(Command["Settled"], frozen=True, tag=7):
     """Return unprocessed messages to the queue, or dead-letter them if this was their last attempt."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.RECEIVE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=True,
+        cost=_cost_of_nack,
+    )
 
     queue: str
     claims: list[Claim]
@@ -72,8 +120,18 @@ class Nack(Command["Settled"], frozen=True, tag=operation_tag):
         return -1 <= self.delay_ms <= HOLD_MS_MAX and fits(self.reason, REASON_BYTES_MAX) and _are_valid(self.claims)
 
 
-class Extend(Command["Settled"], frozen=True, tag=operation_tag):
+class Extend(Command["Settled"], frozen=True, tag=8):
     """Extend or shorten the leases of messages."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.RECEIVE,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=True,
+        cost=_cost_of_claims,
+    )
 
     queue: str
     claims: list[Claim]
@@ -90,7 +148,7 @@ class Extend(Command["Settled"], frozen=True, tag=operation_tag):
         return 0 <= self.lease_ms <= HOLD_MS_MAX and _are_valid(self.claims) and _are_notes(self.notes)
 
 
-class Settled(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Settled(msgspec.Struct, array_like=True, frozen=True, tag=7):
     """All claimed messages were settled, except those in `stale`."""
 
     stale: list[int]

@@ -4,18 +4,30 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
+from trimaran.storage.rights import Right
 
 
-class RunTimers(Command["TimersRun"], frozen=True, tag=operation_tag):
+class RunTimers(Command["TimersRun"], frozen=True, tag=9):
     """Run the timers that are due: end leases and delays, expire messages, and delete obsolete records."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=False,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     steps_max: int
     """The maximum number of steps."""
 
 
-class TimersRun(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class TimersRun(msgspec.Struct, array_like=True, frozen=True, tag=8):
     """The number of timer steps that were run."""
 
     steps: int

@@ -6,10 +6,12 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
-from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.command import Command, Done, Returns, distinct
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Routed
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 SCOPE_LABEL, GROUP_SCOPE = "FifoThroughputScope", "MessageGroup"
@@ -18,8 +20,18 @@ SCOPE_LABEL, GROUP_SCOPE = "FifoThroughputScope", "MessageGroup"
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class PutTopic(Command["TopicPut"], frozen=True, tag=operation_tag):
+class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     """Create a topic, or change the labels of one."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.TOPIC,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     topic: str
     fifo: bool = False
@@ -37,15 +49,40 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=operation_tag):
         """See `Command`."""
         return TOPIC_NAME.fullmatch(self.topic) is not None
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return SNS_LEVEL if self.expected_labels else LEVEL_MIN
 
-class DeleteTopic(Command[Done], frozen=True, tag=operation_tag):
+
+class DeleteTopic(Command[Done], frozen=True, tag=16):
     """Delete a topic, its subscriptions and its routing records. Messages in queues are not affected."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.TOPIC,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     topic: str
 
 
-class PutSubscription(Command["TopicPut"], frozen=True, tag=operation_tag):
+class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     """Create a subscription, or replace it. See `storage.records.Subscription`."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.TOPIC,
+        adds_data=True,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     topic: str
     name: str
@@ -70,9 +107,29 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=operation_tag):
             and fits(self.filter, FILTER_BYTES_MAX)
         )
 
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(self.topic, self.queue, self.dead_letter_queue)
 
-class DeleteSubscription(Command[Done], frozen=True, tag=operation_tag):
+    def required_rights(self) -> list[Need]:
+        """Also require the right to send to its queues, because the cluster will send there."""
+        targets = [self.queue, *distinct(self.dead_letter_queue)]
+        return [Need(Right.MANAGE, self.topic), *(Need(Right.SEND, name) for name in targets)]
+
+
+class DeleteSubscription(Command[Done], frozen=True, tag=18):
     """Delete a subscription. Messages that it has routed stay in its queue."""
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.MANAGE,
+        Scope.TOPIC,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     topic: str
     name: str
@@ -81,14 +138,18 @@ class DeleteSubscription(Command[Done], frozen=True, tag=operation_tag):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class GetTopic(Returns["TopicInfo"], frozen=True, tag=operation_tag):
+class GetTopic(Returns["TopicInfo"], frozen=True, tag=39):
     """Get one topic."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
 
     topic: str
 
 
-class ListTopics(Returns["TopicList"], frozen=True, tag=operation_tag):
+class ListTopics(Returns["TopicList"], frozen=True, tag=40):
     """List topics by name."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""
@@ -97,8 +158,10 @@ class ListTopics(Returns["TopicList"], frozen=True, tag=operation_tag):
     """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
 
 
-class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=operation_tag):
+class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=41):
     """List a topic's subscriptions by name."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
 
     topic: str
     after: str = ""
@@ -116,15 +179,19 @@ class Sample(msgspec.Struct, array_like=True, frozen=True):
     properties: bytes
 
 
-class PreviewPublish(Returns["Verdicts"], frozen=True, tag=operation_tag):
+class PreviewPublish(Returns["Verdicts"], frozen=True, tag=42):
     """Dry-run a publish: report which subscriptions would match the messages, and why the others would not."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
 
     topic: str
     messages: list[Sample]
 
 
-class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=operation_tag):
+class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=43):
     """Get the queues that a published message was routed to."""
+
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
 
     topic: str
     message_id: int
@@ -133,7 +200,7 @@ class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=operation_tag):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=10):
     """The topic or subscription is now in the requested state."""
 
     created: bool
@@ -142,7 +209,7 @@ class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Whether it changed."""
 
 
-class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=39):
     """The current state of a topic."""
 
     topic: str
@@ -155,7 +222,7 @@ class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     labels: dict[str, str] = {}
 
 
-class TopicList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class TopicList(msgspec.Struct, array_like=True, frozen=True, tag=40):
     """Topics in order of name."""
 
     topics: list[TopicInfo]
@@ -178,7 +245,7 @@ class SubscriptionInfo(msgspec.Struct, array_like=True, frozen=True):
     dead_letter_queue: str = ""
 
 
-class SubscriptionList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class SubscriptionList(msgspec.Struct, array_like=True, frozen=True, tag=41):
     """Subscriptions in order of name."""
 
     subscriptions: list[SubscriptionInfo]
@@ -193,13 +260,13 @@ class Verdict(msgspec.Struct, array_like=True, frozen=True):
     why: str = ""
 
 
-class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=42):
     """For each message, the verdicts of all subscriptions in order of name."""
 
     messages: list[list[Verdict]]
 
 
-class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
     """The queues to which one message was routed."""
 
     at_ms: int

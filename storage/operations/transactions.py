@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TRANSACTION_MESSAGES_MAX, TRANSACTION_STEPS_MAX
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, distinct, level_of
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.rights import Need, Right
 
 Step = Send | SettleOperation
 
@@ -18,11 +20,25 @@ def count_messages(step: Step) -> int:
     return step.count if isinstance(step, Send) else sum(claim.count for claim in step.claims)
 
 
-class Transaction(Command["Committed"], frozen=True, tag=operation_tag):
+def _cost_of_steps(transaction: Transaction, layout: QueueLayout) -> int:
+    return sum(step.cost(layout) for step in transaction.steps)
+
+
+class Transaction(Command["Committed"], frozen=True, tag=14):
     """Apply all steps or none. If a step is refused, its refusal is the outcome.
 
     A stale claim refuses the whole transaction, and `Refused.stale` lists its messages.
     """
+
+    traits = CommandTraits(
+        LEVEL_MIN,
+        Right.SEND,
+        Scope.ONE_SHARD,
+        adds_data=True,
+        runs_while_paused=False,
+        only_moves_messages=True,
+        cost=_cost_of_steps,
+    )
 
     steps: list[Step]
     block_bytes: list[int] = []
@@ -37,8 +53,27 @@ class Transaction(Command["Committed"], frozen=True, tag=operation_tag):
             and sum(map(count_messages, self.steps)) <= TRANSACTION_MESSAGES_MAX
         )
 
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return max(map(level_of, self.steps), default=LEVEL_MIN)
 
-class Committed(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return distinct(*[step.queue for step in self.steps])
+
+    @property
+    def adds_data(self) -> bool:
+        """See `Returns`."""
+        return any(step.adds_data for step in self.steps)
+
+    def required_rights(self) -> list[Need]:
+        """Return the rights of all steps."""
+        return [need for step in self.steps for need in step.required_rights()]
+
+
+class Committed(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """The transaction was committed."""
 
     outcomes: list[Sent | Settled]

@@ -10,7 +10,6 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, MESSAGE_OVERHEAD_BYTES
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Query
-from trimaran.storage.operations.shards.names import names_of
 from trimaran.storage.operations.shards.operations import (
     CurrentShardMap,
     GetPlacement,
@@ -35,7 +34,7 @@ def is_misrouted(state: State, query: Query) -> bool:
     ownership = find_ownership(state)
     if ownership is None:
         return False
-    if names := names_of(query):
+    if names := query.resource_names:
         return not ownership.owns_all(names)
     if type(query) is not ListPart and type(query) not in _LISTINGS:
         return False

@@ -18,7 +18,7 @@ from trimaran.storage.operations.access_keys import (
     CreateAccessKey,
     RevokeAccessKey,
 )
-from trimaran.storage.operations.command import Done
+from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
     ACCESS_KEY_EXISTS,
@@ -29,7 +29,6 @@ from trimaran.storage.operations.refusals import (
     MALFORMED,
     Refused,
 )
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.records import AccessKey, AccessSummary
 from trimaran.storage.roles import ADMIN
 from trimaran.storage.work.unit_of_work import UnitOfWork

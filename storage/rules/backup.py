@@ -1,7 +1,8 @@
 """Rules for backups and restores: the record of the last backup, skipped ids, and the pause after a restore.
 
 A restored cluster starts paused because its clock jumps to the present. Retention would otherwise expire the restored
-messages before an operator could raise it.
+messages before an operator could raise it. The pause refuses timers too, because a new leader may propose them before
+it has applied the pause.
 """
 
 from __future__ import annotations
@@ -12,22 +13,12 @@ from trimaran.storage import keys, records
 from trimaran.storage.levels import BACKUP_LEVEL, SKIPPED_IDS_LEVEL
 from trimaran.storage.operations.backup import BackupOperation, ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
-from trimaran.storage.operations.publish import Publish
-from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.redrive import StepRedrive
 from trimaran.storage.operations.refusals import MALFORMED, Refused
-from trimaran.storage.operations.schedules import FireSchedule
-from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.timers import RunTimers
-from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.records import LastBackup, Queue, Restore
 from trimaran.storage.rules.access_keys import remove_all_keys
 from trimaran.storage.work.backup import find_last_backup, find_restore
 from trimaran.storage.work.numbers import first_message_id
 from trimaran.storage.work.unit_of_work import UnitOfWork
-
-PAUSED_OPERATIONS = frozenset({Send, Receive, Publish, Transaction, RunTimers, FireSchedule, StepRedrive})
-"""The operations that a paused cluster refuses. A new leader may propose timers before it has applied the pause."""
 
 
 def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:

@@ -6,7 +6,7 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
-from trimaran.storage.operations.command import Done
+from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -31,7 +31,6 @@ from trimaran.storage.operations.refusals import (
     SETTINGS_CHANGED,
     Refused,
 )
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.redrive import queue_emptied

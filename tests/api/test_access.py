@@ -20,9 +20,9 @@ from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.keys import SEAL, basic, keyed_gateway, make_key
 from tests.api.validated_requests import Answer, ask
 from trimaran.api.access import authentication as access
-from trimaran.api.access import rights, sealing, sign_ins
+from trimaran.api.access import sealing, sign_ins
 from trimaran.api.access.new_keys import new_secret
-from trimaran.api.access.rights import NAMED_RESOURCES, ROLES, AccessKey, Grant, Need, Right
+from trimaran.api.access.rights import NAMED_RESOURCES, ROLES, AccessKey, Grant
 from trimaran.api.routes import RIGHTS
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
@@ -37,6 +37,7 @@ from trimaran.storage.operations.settle import Ack
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Plan
 from trimaran.storage.records.topics import SigningKey
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QueueSettings
 
 ADMIN, PRODUCER, STRANGER = "TRIADMINADMINADMIN01", "TRIPRODUCERPRODUCE01", "TRISTRANGERSTRANGE01"
@@ -271,7 +272,7 @@ def test_every_operation_needs_a_right() -> None:
     assert len(kinds) > 20
     for kind in kinds:
         made = entry._operation_decoder.decode(msgspec.msgpack.encode([kind.__struct_config__.tag, *_blank(kind)]))
-        assert list(rights.needs(made)), kind
+        assert made.required_rights(), kind
         assert Grant(AccessKey("ID", SECRET, (), ("*",))).missing(made), kind
         assert grant("admin", "*").missing(made) is None
         assert Grant(None).missing(made) is None
@@ -296,12 +297,12 @@ def _blank(kind: type[Any]) -> list[Any]:
 
 def test_operation_needs_the_right_on_each_queue_that_it_names() -> None:
     both = Keyed(bytes(16), bytes(16), Transaction([Send("a", 1), Ack("b", [])]))
-    assert list(rights.needs(both)) == [Need(Right.SEND, "a"), Need(Right.RECEIVE, "b")]
+    assert both.required_rights() == [Need(Right.SEND, "a"), Need(Right.RECEIVE, "b")]
     assert grant("manager", "a").missing(both) == Need(Right.RECEIVE, "b")
     assert grant("manager", "a", "b").missing(both) is None
     assert grant("producer", "*").missing(both) == Need(Right.RECEIVE, "b")
     for put in (PutQueue("a", QueueSettings(dead_letter_queue="b")), PutSchedule("a", Plan("b", b""))):
-        assert list(rights.needs(put)) == [Need(Right.MANAGE, "a"), Need(Right.SEND, "b")]
+        assert put.required_rights() == [Need(Right.MANAGE, "a"), Need(Right.SEND, "b")]
 
 
 SUBMITTING = re.compile(r"(?<!self)(?<!submitter)(\.submit|\.read_local)\(")

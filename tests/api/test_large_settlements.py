@@ -13,8 +13,7 @@ from trimaran.api.native.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import keys
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
-from trimaran.storage.operations.checks import SPANS_MAX
-from trimaran.storage.operations.settle import Ack, Extend, Nack
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Extend, Nack
 
 COUNT = 2 * NACKS_PER_OPERATION + 1
 NACK = "/v1/queues/jobs/nack"

@@ -8,11 +8,11 @@ import pytest
 
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import MSGPACK, Answer, ask
-from trimaran.api.access.rights import Need, Right, needs
 from trimaran.storage.limits import SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN, SCHEDULE_MESSAGE_BYTES_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.schedules import ListSchedules
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
+from trimaran.storage.rights import Need, Right
 
 URL = "/v1/schedules/digest"
 EVERY: dict[str, Any] = {"every_ms": 60_000, "queue": "jobs", "message": {"body": "tick"}}
@@ -97,7 +97,7 @@ async def test_schedule_list_is_paginated(node: Gateway) -> None:
     assert [(each["schedule"], len(each["next"])) for each in page["schedules"]] == [("a", 1), ("b", 1)]
     rest = await ask(node, "GET", "/v1/schedules?limit=2&after=b&consistency=local")
     assert [each["schedule"] for each in rest["schedules"]] == ["c"]
-    assert list(needs(ListSchedules())) == [Need(Right.READ_SCHEDULES)]
+    assert ListSchedules().required_rights() == [Need(Right.READ_SCHEDULES)]
 
 
 async def test_schedule_is_deleted(node: Gateway) -> None:

@@ -20,12 +20,11 @@ from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
-from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack
+from trimaran.storage.operations.settle import SPANS_MAX, Ack
 
 FIELDS = {"ack": {}, "extend": {"lease_ms": 60_000}, "nack": {"delay_ms": 60_000}}
 

@@ -15,9 +15,9 @@ from trimaran.storage import keys, records
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.aws import GetAwsState
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.queries.aws import aws_state
 
 

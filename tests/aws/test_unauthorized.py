@@ -23,12 +23,12 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.aws.callers import KEY_ID, SECRET, Caller, RefusedError
-from trimaran.api.access.rights import Right
 from trimaran.api.aws.endpoint import FORM
 from trimaran.api.aws.protocols import SNS, SQS
 from trimaran.api.aws.query import FORM_BYTES_MAX
 from trimaran.api.routes import RIGHTS
 from trimaran.storage.operations.access_keys import ListAccessKeys
+from trimaran.storage.rights import Right
 
 VERSIONS = {service.name: service.version for service in (SQS, SNS)}
 ACTIONS = [(service.name, action) for service in (SQS, SNS) for action in service.shapes]

@@ -9,10 +9,10 @@ from tests.api.validated_requests import ask
 from tests.storage.test_machine import Shard
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import read_level
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import PutQueue, QueuePut
 from trimaran.storage.operations.refusals import MALFORMED, Refused
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.settings import QueueSettings
 
 __all__ = ["node"]

@@ -14,9 +14,9 @@ from tests.storage.harness import at_level
 from trimaran.api.overview import browse as route
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.redrive import PreviewRedrive, StartRedrive
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.operations.search import BrowseByState, Browsed
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries import browse

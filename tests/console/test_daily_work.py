@@ -22,8 +22,8 @@ from tests.processes.nodes import eventually
 from tests.storage.harness import at_level
 from trimaran.api.console.display import setting_fields
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.settings import QueueSettings
 from trimaran.testing import InMemoryCluster
 

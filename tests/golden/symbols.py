@@ -22,8 +22,8 @@ from trimaran.storage.log import format as log_format
 from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.operations import entry, refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.shard import digest_of
 from trimaran.storage.records import shards

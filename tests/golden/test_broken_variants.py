@@ -11,6 +11,7 @@ from tests.golden import __main__ as recorder
 from tests.golden import gates, logs, schema, symbols
 from trimaran.storage import machine, records
 from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.queues import PurgeQueue
 from trimaran.storage.work import unit_of_work
 
 LEVEL = 7
@@ -58,18 +59,19 @@ def test_gated_rule_change_changes_only_the_logs_of_its_level(monkeypatch, some_
         logs.check(LEVEL + 1, logs.read(LEVEL + 1))
 
 
-def test_ungated_operation_is_caught_until_level_of_knows_it(monkeypatch):
+def test_ungated_operation_is_caught_until_it_declares_a_newer_level(monkeypatch):
     class Shuffle(Command, frozen=True, tag=1000):
+        traits = PurgeQueue.traits
+
         queue: str
 
     monkeypatch.setitem(symbols.REQUESTS, "operation", symbols.REQUESTS["operation"] | Shuffle)
     schema.check_released(LEVEL)
     with pytest.raises(AssertionError, match="operation newly takes tag 1000"):
         schema.check_newest()
-    with pytest.raises(AssertionError, match=r"(?s)level 7 admits .*Shuffle\(queue='a'\).*required_level\.py"):
+    with pytest.raises(AssertionError, match=r"(?s)level 7 admits .*Shuffle\(queue='a'\).*`traits`"):
         gates.check(LEVEL)
-    real = symbols.level_of
-    monkeypatch.setattr(symbols, "level_of", lambda request: LEVEL + 1 if type(request) is Shuffle else real(request))
+    Shuffle.traits = msgspec.structs.replace(Shuffle.traits, level=LEVEL + 1)
     gates.check(LEVEL)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
-from trimaran.storage.operations import required_level
+from trimaran.storage.operations import command
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import RaiseLevel
 
@@ -19,7 +19,7 @@ NEW_FEATURE = "new-feature"
 def level_of(operation: Operation) -> int:
     """Replaces the product's function of this name."""
     inner = operation.operation if type(operation) is Keyed else operation
-    return LEVEL_MAX if getattr(inner, "queue", None) == NEW_FEATURE else required_level.level_of(operation)
+    return LEVEL_MAX if getattr(inner, "queue", None) == NEW_FEATURE else command.level_of(operation)
 
 
 class LevelChecks:

@@ -19,10 +19,9 @@ from trimaran.storage.operations.access_keys import (
     ListAccessKeys,
     RevokeAccessKey,
 )
-from trimaran.storage.operations.command import Done
+from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import AccessKey

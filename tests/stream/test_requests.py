@@ -8,7 +8,7 @@ from tests.api.validated_requests import ask, send
 from tests.stream.peer import JSON, MSGPACK, bodies, connect, counts, receipts, streams_of, until
 from trimaran.api.stream import callers
 from trimaran.api.stream.frames import FEATURES, LIMITS
-from trimaran.storage.operations.required_level import level_of
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 

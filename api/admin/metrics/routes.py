@@ -13,7 +13,6 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, CollectorRegistry, gener
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from trimaran.api.access.rights import Right
 from trimaran.api.admin.metrics.node import node_metrics
 from trimaran.api.admin.metrics.scrape import TIMEOUT_MS, Scrape, read_scrape
 from trimaran.api.http.meter import Meter
@@ -24,6 +23,7 @@ from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import ListQueues
+from trimaran.storage.rights import Right
 
 FRESH_S = 1.0
 """How long a rendered result is cached, so that frequent scrapes cost nothing."""

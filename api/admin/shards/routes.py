@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from aiohttp import web
 
 from trimaran.api.access.audit import CHANGE, add_details
-from trimaran.api.access.rights import Right
 from trimaran.api.admin.shards.formats import (
     SAMPLE_MS_MAX,
     FamiliesOut,
@@ -32,9 +31,10 @@ from trimaran.cluster.shards.errors import ChangeError, Code
 from trimaran.cluster.shards.families import measure_families
 from trimaran.cluster.shards.plans import Goal, cancel_plan, make_plan, start_plan
 from trimaran.cluster.shards.tasks import describe_task
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.operations.shards.operations import GetShardMap
+from trimaran.storage.rights import Right
 
 CHANGE_REFUSALS: dict[Code, tuple[str, str]] = {
     # code: (problem type, title); all have the status 409

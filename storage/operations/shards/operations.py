@@ -10,24 +10,46 @@ from typing import Any, Literal
 
 import msgspec
 
+from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
 from trimaran.storage.operations.search import FindFailingSchedules, SearchMessages
-from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.operations.topics import ListTopics
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.records.shards import Placement, ShardMap, Step
+from trimaran.storage.rights import Right
 
 
-class PutShardMap(Command[Done], frozen=True, tag=operation_tag):
+class PutShardMap(Command[Done], frozen=True, tag=140):
     """Replace the shard map, if the new version directly follows the stored one."""
+
+    traits = CommandTraits(
+        SHARDS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     shard_map: ShardMap
 
 
-class BeginSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+class BeginSplit(Command["ShardPlacement"], frozen=True, tag=141):
     """Record that the names matching `patterns` are to leave. From now on, a link across them is a conflict."""
+
+    traits = CommandTraits(
+        SHARDS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     change: int
     steps: tuple[Step, ...]
@@ -41,29 +63,69 @@ class BeginSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
         return bool(self.patterns)
 
 
-class Fence(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+class Fence(Command["ShardPlacement"], frozen=True, tag=142):
     """Stop serving the names that are to leave, unless there is a conflict."""
+
+    traits = CommandTraits(
+        SHARDS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     change: int
 
 
-class EndSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
     """Lift the fence, and from now on serve the names that `steps` give to `shard`.
 
     For a cancelled split, these are the same steps as before.
     """
+
+    traits = CommandTraits(
+        SHARDS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     change: int
     shard: int
     steps: tuple[Step, ...]
 
 
-class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=operation_tag):
+class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=144):
     """Delete the next few queues, topics and schedules that belong to another shard."""
 
+    traits = CommandTraits(
+        SHARDS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
-class CopyQuotas(Command[Done], frozen=True, tag=operation_tag):
+
+class CopyQuotas(Command[Done], frozen=True, tag=145):
     """Give a data shard the quotas of shard 0, and the usage of each in all other data shards."""
+
+    traits = CommandTraits(
+        SHARDS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
 
     version: int
     """The index of the entry in shard 0 that last changed a quota. An older version than the stored one is ignored."""
@@ -76,16 +138,22 @@ class CopyQuotas(Command[Done], frozen=True, tag=operation_tag):
         return len(self.quotas) == len(self.elsewhere) and self.version >= 0
 
 
-class GetShardMap(Returns["CurrentShardMap"], frozen=True, tag=operation_tag):
+class GetShardMap(Returns["CurrentShardMap"], frozen=True, tag=146):
     """Read the shard map from shard 0."""
 
+    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
 
-class GetPlacement(Returns["ShardPlacement"], frozen=True, tag=operation_tag):
+
+class GetPlacement(Returns["ShardPlacement"], frozen=True, tag=147):
     """Read a shard's placement."""
 
+    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
 
-class ListNames(Returns["NamePage"], frozen=True, tag=operation_tag):
+
+class ListNames(Returns["NamePage"], frozen=True, tag=148):
     """List a shard's queues, topics and schedules, and the links between them. Families are computed from these."""
+
+    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
 
     after: bytes = b""
     """`NamePage.after` of the previous page."""
@@ -95,8 +163,10 @@ Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailing
 """The queries whose results come from all shards."""
 
 
-class ListPart(Returns[Any], frozen=True, tag=operation_tag):
+class ListPart(Returns[Any], frozen=True, tag=149):
     """Answer a listing for this shard's names, unless names may have left it that the gateway still expects here."""
+
+    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
 
     steps: int
     """The number of steps in the gateway's map."""
@@ -108,13 +178,13 @@ class ListPart(Returns[Any], frozen=True, tag=operation_tag):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class CurrentShardMap(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class CurrentShardMap(msgspec.Struct, array_like=True, frozen=True, tag=146):
     """The shard map."""
 
     shard_map: ShardMap
 
 
-class ShardPlacement(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class ShardPlacement(msgspec.Struct, array_like=True, frozen=True, tag=147):
     """A shard's placement."""
 
     placement: Placement
@@ -133,7 +203,7 @@ class NameInfo(msgspec.Struct, array_like=True, frozen=True):
     """Whether it is deleted when it is unused."""
 
 
-class NamePage(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class NamePage(msgspec.Struct, array_like=True, frozen=True, tag=148):
     """A page of names, and of pairs of names that must stay in one shard. A linked name need not exist yet."""
 
     names: list[NameInfo]

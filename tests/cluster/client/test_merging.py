@@ -23,13 +23,12 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.connection import Connection
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
-from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.entry import Item, Keyed, Operation, Outcome
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import BODY_TOO_LARGE, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Ack, Claim, Nack, Settled
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack, Settled
 from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import QueueSettings
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
-from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, ClusterDiskSpace, adds_data
+from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, ClusterDiskSpace
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import AwaitCompletion, MessageStatus
@@ -90,7 +90,7 @@ def test_disconnected_peer_is_ignored() -> None:
     ],
 )
 def test_operations_are_classified_by_whether_they_add_data(operation: Operation, expected: bool) -> None:
-    assert adds_data(operation) is expected
+    assert operation.adds_data is expected
 
 
 # --- a full replica in a cluster --------------------------------------------------------------------------------------

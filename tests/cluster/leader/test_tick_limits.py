@@ -22,7 +22,6 @@ from trimaran.storage.limits import (
     NOTE_BYTES_MAX,
     TIMER_STEPS_MAX,
 )
-from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.publish import Publish
@@ -30,7 +29,7 @@ from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import DAMAGED, Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Ack, Claim, Nack, Settled
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack, Settled
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Run

@@ -23,7 +23,6 @@ from trimaran.storage.operations.entry import Item, Outcome
 from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.refusals import MOVED, STALE_OPERATION, TARGETS_CHANGED, Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.shards.names import names_of
 from trimaran.storage.operations.shards.operations import PutShardMap
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.transactions import Committed, Transaction
@@ -133,7 +132,7 @@ class Oracle:
                         family.timer_runs.append((index, now_ms))
             elif isinstance(item.operation, PutShardMap) and not isinstance(outcome, Refused):
                 self._adopt(item.operation.shard_map)
-            elif names_of(item.operation) and self._is_executed(item, outcome, applied.encoded):
+            elif item.operation.resource_names and self._is_executed(item, outcome, applied.encoded):
                 self._execute(shard, index, now_ms, item, outcome)
         for applied in result.applied:
             self._steps.reach_operation("commit", shard, applied.item.operation)
@@ -154,7 +153,7 @@ class Oracle:
         return code != MOVED
 
     def _execute(self, shard: int, index: int, now_ms: int, item: Item, outcome: Outcome) -> None:
-        operation, names = item.operation, names_of(item.operation)
+        operation, names = item.operation, item.operation.resource_names
         for name in names:
             if self.shard_of(name) != shard:
                 self.violate(ONE_SHARD, f"shard {shard} executes {operation}, which is for {self.shard_of(name)}")

@@ -20,7 +20,6 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Claim, Nack
-from trimaran.storage.operations.shards.names import names_of
 from trimaran.storage.operations.shards.operations import BeginSplit, Fence, ListNames
 from trimaran.storage.operations.topics import DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Transaction
@@ -181,4 +180,4 @@ def test_names_of_returns_every_name_field(kind: type) -> None:
     }
     fields, inner = nested.get(kind, ({}, set()))
     is_pattern = kind.__name__ == "CreateAccessKey"
-    assert set(names_of(kind(**values | named | fields))) == (set() if is_pattern else named.keys() | inner)
+    assert set(kind(**values | named | fields).resource_names) == (set() if is_pattern else named.keys() | inner)

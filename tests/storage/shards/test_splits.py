@@ -25,7 +25,6 @@ from trimaran.storage.operations.schedules import FireSchedule, GetSchedule, Lis
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages, SearchMessages
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Nack
-from trimaran.storage.operations.shards.names import names_of
 from trimaran.storage.operations.shards.operations import (
     BeginSplit,
     CleanUpSplit,
@@ -293,7 +292,7 @@ def test_parent_and_child_together_answer_like_the_unsplit_state(before, after, 
                 shard.clean_up()
         expected = take(whole, step)
         for family, shard in shards.items():
-            is_own = isinstance(step, int) or names_of(step)[0][0] == family
+            is_own = isinstance(step, int) or step.resource_names[0][0] == family
             assert take(shard, step) == (expected if is_own else MOVED)
     for name in QUEUES:
         for query in (GetQueue(name), Browse(name, 0, 100)):

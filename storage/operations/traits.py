@@ -1,0 +1,91 @@
+"""Traits: the facts about an operation that gateways, the leader and the rules need, declared in its class.
+
+No trait has a default, so a new operation cannot be let through by omission. A trait that depends on the values of an
+operation is refined by a property or method of `storage.operations.command.Returns`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from typing import Any, NamedTuple
+
+import msgspec
+
+from trimaran.storage.rights import Right
+
+
+class Scope(Enum):
+    """The resources that an operation concerns. They select its shard, and an access key's patterns must cover them."""
+
+    QUEUE = ("queue", False)
+    TOPIC = ("topic", False)
+    SCHEDULE = ("schedule", False)
+    REGISTRATION = ("id", True)
+    """One producer or consumer. Every shard has a copy of its registration."""
+    ALL_SHARDS = ("", True)
+    """No single resource. A query is merged from all shards, and a change in shard 0 is copied to the others."""
+    ONE_SHARD = ("", False)
+    """No single resource. It goes to shard 0, unless its sender chooses a shard or it overrides `resource_names`."""
+
+    def __init__(self, field: str, spans_shards: bool) -> None:
+        self.field = field
+        """The field of the operation that names the resource; empty if there is none."""
+        self.spans_shards = spans_shards
+
+
+class QueueLayout(NamedTuple):
+    """The properties of the stored queues on which the cost of an operation depends."""
+
+    has_per_message_cost: Callable[[str], bool]
+    """Whether a queue does work for each message that is sent to it."""
+    count_records: Callable[[str, int, int], int]
+    """How many records of a queue hold consecutive messages, given the first id and the count."""
+
+
+Cost = Callable[[Any, QueueLayout], int]
+"""Estimates how many messages, or runs of messages, an operation updates individually. Each takes about 50 µs."""
+
+
+def fixed_cost(operation: object, layout: QueueLayout) -> int:
+    """The cost of an operation whose work is small, or is limited by its rule while it is applied."""
+    return 1
+
+
+class Traits(msgspec.Struct, frozen=True):
+    """The traits of a query."""
+
+    level: int
+    """The level that introduced the operation (`storage.levels`)."""
+    right: Right
+    """The right that an access key needs."""
+    scope: Scope
+
+
+class CommandTraits(Traits, frozen=True, kw_only=True):
+    """The traits of an operation that changes the state."""
+
+    adds_data: bool
+    """Whether it is refused while the disks are full."""
+    runs_while_paused: bool
+    """Whether a cluster applies it during the pause after a restore. This is a rule, so a released value stays."""
+    only_moves_messages: bool
+    """Whether it changes nothing for which the leader needs a full tick."""
+    cost: Cost
+    """The leader limits the total cost of a log entry."""
+
+
+def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> None:
+    """Raise `TypeError` unless the class itself declares traits of the `expected` type that fit its fields."""
+    name, fields, traits = operation.__name__, operation.__struct_fields__, vars(operation).get("traits")
+    if type(traits) is not expected:
+        raise TypeError(f"{name} has no traits. Add traits = {expected.__name__}(...) to its class.")
+    if traits.scope.field and traits.scope.field not in fields:
+        raise TypeError(f"{name} has no field {traits.scope.field!r}, which {traits.scope} needs.")
+    if traits.scope is Scope.ONE_SHARD and {"queue", "topic", "schedule"}.intersection(fields):
+        raise TypeError(f"{name} names a resource, so it must go to that resource's shard. Change its scope.")
+    if traits.scope is Scope.ALL_SHARDS and traits.right not in _CLUSTER_RIGHTS and "patterns" not in fields:
+        raise TypeError(f"{name} would ignore the patterns of an access key. Give it the field 'patterns'.")
+
+
+_CLUSTER_RIGHTS = (Right.OBSERVE, Right.ADMINISTER)
