@@ -40,8 +40,8 @@ from trimaran.api.overview.queue_table import TABLES, QueueTables
 from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.rollout import StartupGate
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
 
@@ -58,7 +58,7 @@ MIDDLEWARES = (endpoint.aws_middleware, measured, problem_middleware, authentica
 
 
 def application(
-    client: ClusterClient, settings: HttpSettings, outer_middlewares: Sequence[Middleware] = ()
+    client: ShardRouter, settings: HttpSettings, outer_middlewares: Sequence[Middleware] = ()
 ) -> web.Application:
     """Build the application with all routes. `outer_middlewares` run before the standard ones."""
     app = web.Application(middlewares=(*outer_middlewares, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
@@ -94,7 +94,7 @@ class HttpServer:
 
     def __init__(
         self,
-        client: ClusterClient,
+        client: ShardRouter,
         settings: HttpSettings,
         certificate: Certificate | None = None,
         outer_middlewares: Sequence[Middleware] = (),

@@ -31,8 +31,8 @@ from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.api.stream import streams
 from trimaran.cli.terminal.output import print_line, print_table
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.runtime import time_slices
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
@@ -72,6 +72,9 @@ class _Cluster:
     """A fake cluster client that responds immediately."""
 
     block = memoryview(encode_block([(b"x" * BODY, b"")]))
+
+    def __init__(self) -> None:
+        self.shard_0 = self
 
     def access_index(self) -> int:
         return 0
@@ -144,7 +147,7 @@ class _StreamSocket(_Socket):
 async def run_stream(credit: int, rounds: int) -> None:
     """On each connection, take `credit` messages and ack them, `rounds` times."""
     time_slices.SLICE_S = streams.CHECK_S = 10**6  # otherwise the count would depend on how fast the machine is
-    server = HttpServer(cast(ClusterClient, _BackloggedCluster()), HttpSettings())
+    server = HttpServer(cast(ShardRouter, _BackloggedCluster()), HttpSettings())
     await server._runner.setup()
     accept, responded = cast(GuardedServer, server._runner.server), asyncio.Semaphore(0)
     connections = [accept() for _ in range(CONNECTIONS // credit)]
@@ -165,7 +168,7 @@ async def run_stream(credit: int, rounds: int) -> None:
 async def run_gateway(kind: str, rounds: int) -> None:
     """Send `rounds` requests on each connection."""
     time_slices.SLICE_S = inf  # otherwise the count would depend on how fast the machine is
-    server = HttpServer(cast(ClusterClient, _Cluster()), HttpSettings())
+    server = HttpServer(cast(ShardRouter, _Cluster()), HttpSettings())
     await server._runner.setup()
     accept = cast(GuardedServer, server._runner.server)
     path, params = REQUESTS[kind]

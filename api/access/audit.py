@@ -14,9 +14,9 @@ from aiohttp import web
 
 from trimaran.api.access.audit_details import describe_change, read_old_values
 from trimaran.cluster.audit import ChangeRecord, Detail
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.entry import Management, Operation
 from trimaran.storage.operations.refusals import Refused
 
@@ -78,7 +78,7 @@ async def with_details(request: web.Request, operation: Operation, execute: Call
 class Audit:
     """Buffers this gateway's audit records, and sends them to the node's replica."""
 
-    def __init__(self, client: ClusterClient) -> None:
+    def __init__(self, client: ShardRouter) -> None:
         self.client = client
         self._pending: Counter[ChangeRecord] = Counter()
         self._parts: dict[ChangeRecord, list[str]] = {}
@@ -124,7 +124,7 @@ class Audit:
         if pending:
             records = [_merged(record, count, parts[record]) for record, count in pending.items()]
             with suppress(ClusterError):  # a node without its replica exits soon anyway
-                await self.client.append_audit_records(records, timeout_ms=TIMEOUT_MS)
+                await self.client.shard_0.append_audit_records(records, timeout_ms=TIMEOUT_MS)
 
 
 def _merged(record: ChangeRecord, count: int, parts: list[str]) -> ChangeRecord:

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from trimaran.cluster.audit import Detail
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
     AccessKeyList,
@@ -66,7 +66,7 @@ class _Hidden(msgspec.Struct, frozen=True):
     value: object
 
 
-async def read_old_values(client: ClusterClient, operation: Operation) -> Values:
+async def read_old_values(client: ShardRouter, operation: Operation) -> Values:
     """Read the values that an operation is about to replace; none if it creates the resource, or if the read fails.
 
     Unless the operation is conditional, a concurrent change may come between this read and the operation.

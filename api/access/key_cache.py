@@ -14,8 +14,8 @@ from trimaran.api.access.key_usage import KeyUses
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.sealing import SealError, SealFile
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
@@ -53,7 +53,7 @@ class KeyCache:
     one is used; an older copy is refetched before it authenticates anything. Without a leader, every request fetches.
     """
 
-    def __init__(self, client: ClusterClient, seal: SealFile, timeout_ms: int) -> None:
+    def __init__(self, client: ShardRouter, seal: SealFile, timeout_ms: int) -> None:
         self._client, self.seal_file, self._timeout_ms = client, seal, timeout_ms
         self.uses = KeyUses(client)
         self._key_set = NO_KEYS
@@ -68,7 +68,7 @@ class KeyCache:
         `local` is for requests that this node answers alone: if the cluster is unavailable, its own replica's keys are
         used.
         """
-        changed_index = self._client.access_index()
+        changed_index = self._client.shard_0.access_index()
         if changed_index == 0:
             return NO_KEYS
         if changed_index is not None and changed_index <= self._key_set.changed_index:
@@ -77,7 +77,7 @@ class KeyCache:
             return await self._read_local(ClusterError("not_done", "no leader is known"))
         try:
             await self._fetch()
-            while self._key_set.changed_index < (self._client.access_index() or 0):
+            while self._key_set.changed_index < (self._client.shard_0.access_index() or 0):
                 await self._fetch()
         except ClusterError as error:
             if not local:
@@ -91,7 +91,11 @@ class KeyCache:
         In that case, release the messages that a receive has leased.
         """
         inner = operation.operation if isinstance(operation, Keyed) else operation
-        if grant.key is None or not isinstance(inner, Receive | AwaitCompletion) or self._client.access_index() is None:
+        if (
+            grant.key is None
+            or not isinstance(inner, Receive | AwaitCompletion)
+            or self._client.shard_0.access_index() is None
+        ):
             return False
         try:
             if grant.key.id in (await self.current()).keys:

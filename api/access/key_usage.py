@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.router import ShardRouter
 
 RESOLUTION_S = 60.0
 """After a use was reported, further uses of the key are ignored for up to this long."""
@@ -17,7 +17,7 @@ TIMEOUT_MS = 500
 class KeyUses:
     """The uses of access keys at this gateway."""
 
-    def __init__(self, client: ClusterClient) -> None:
+    def __init__(self, client: ShardRouter) -> None:
         self._client = client
         self._recent: set[str] = set()
         self._pending: dict[str, int] = {}
@@ -41,7 +41,7 @@ class KeyUses:
             self._flush_timer.cancel()
         pending, self._pending, self._flush_timer = self._pending, {}, None
         if pending:
-            self._client.report_key_uses(pending)
+            self._client.shard_0.report_key_uses(pending)
 
     async def close(self) -> None:
         """Report the remaining uses before the gateway stops."""
@@ -50,4 +50,4 @@ class KeyUses:
     async def last_used(self) -> tuple[dict[str, int], list[str]]:
         """Return the last use of each key on any node, and the nodes that could not be asked."""
         self.flush()
-        return await self._client.key_usage(timeout_ms=TIMEOUT_MS)
+        return await self._client.shard_0.key_usage(timeout_ms=TIMEOUT_MS)

@@ -19,8 +19,8 @@ from trimaran.api.access.reset_files import REPLACED_FILE, REQUEST_FILE, Replace
 from trimaran.api.access.seal_check import decrypts_none
 from trimaran.api.access.sealing import Sealer, SealError, SealFile
 from trimaran.cluster.audit import ChangeRecord
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import Notice
 from trimaran.storage.limits import ACCESS_KEYS_MAX
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
@@ -40,7 +40,7 @@ class _BlockedError(Exception):
 class AccessReset:
     """Watches one data directory for a reset request, and carries it out."""
 
-    def __init__(self, client: ClusterClient, seal: SealFile, data: Path, timeout_ms: int) -> None:
+    def __init__(self, client: ShardRouter, seal: SealFile, data: Path, timeout_ms: int) -> None:
         self._client, self._seal, self._data, self._timeout_ms = client, seal, data, timeout_ms
         self._blocked = ""
         """Why the pending request could not be carried out at the last attempt."""
@@ -103,7 +103,7 @@ class AccessReset:
 
     def _check_nodes_agree(self, sealer: Sealer) -> None:
         """Replace no secret while another node has a different seal key: that may be the one believed lost."""
-        reports = self._client.self_checks()
+        reports = self._client.shard_0.self_checks()
         if None in reports.values() or 2 * len(reports) <= len(self._client.status().nodes):
             raise _BlockedError("waiting for a majority of the nodes to report their seal keys")
         for name, checks in reports.items():
@@ -156,7 +156,7 @@ class AccessReset:
     async def _audit(self, what: str, key_id: str) -> None:
         now_ms = time.time_ns() // 1_000_000
         record = ChangeRecord(now_ms, "", "", "data directory", f"reset access: {what}", key_id, 200)
-        await self._client.append_audit_records([record], timeout_ms=self._timeout_ms)
+        await self._client.shard_0.append_audit_records([record], timeout_ms=self._timeout_ms)
 
 
 def _decrypts(sealer: Sealer, key: AccessKey) -> bool:

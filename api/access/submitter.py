@@ -21,9 +21,9 @@ from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import Grant
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
 from trimaran.api.http.request import SETTINGS
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
@@ -32,7 +32,7 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.rights import Need
 
-CLIENT = web.AppKey("client", ClusterClient)
+CLIENT = web.AppKey("client", ShardRouter)
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _O = TypeVar("_O", bound=Operation)
 
@@ -127,7 +127,7 @@ class Submitter:
             owner = "" if type(plain) is CreateAccessKey else grant.owner
             digests = key.digests(plain, owner)
             operation = _with_stable_token(plain, digests[0])
-            if client.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
+            if client.shard_0.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
                 digests = await choose_digests(client, digests, old, self._timeout_ms)
             operation = Keyed(*digests, operation, owner)  # type: ignore[arg-type]  # only commands have keys
         if grant.key is not None:  # later requests on a connection may skip authentication

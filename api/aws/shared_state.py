@@ -8,8 +8,8 @@ import time
 
 from trimaran.api.aws.sns.signing import Signer, generate_key
 from trimaran.api.aws.sqs.message_ids import MessageIds
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
 
 RECHECK_S = 10.0
@@ -19,7 +19,7 @@ RECHECK_S = 10.0
 class SharedState:
     """Fetches the shared values on first use. These queries are the gateway's own, so no access key is checked."""
 
-    def __init__(self, client: ClusterClient, timeout_ms: int) -> None:
+    def __init__(self, client: ShardRouter, timeout_ms: int) -> None:
         self._client, self._timeout_ms = client, timeout_ms
         self._ids, self._ids_expire_s = MessageIds(None), -math.inf
         self._signer: Signer | None = None

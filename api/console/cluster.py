@@ -24,7 +24,7 @@ async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
     problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
-    resources = await client.resources(timeout_ms=RESOURCES_TIMEOUT_MS)
+    resources = await client.shard_0.resources(timeout_ms=RESOURCES_TIMEOUT_MS)
     cluster = client.status()
     return await visit.render(
         "cluster.html",

@@ -32,7 +32,6 @@ from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow import SPANS
 from trimaran.api.responses import BrowseOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import levels
 from trimaran.storage.levels import BROWSE_BY_STATE_LEVEL
 from trimaran.storage.rights import Need, Right
@@ -115,7 +114,7 @@ class Visit:
     def shard_of(self, name: str) -> int:
         """Return the data shard of a queue, or 0 if shards are not enabled."""
         client = self.request.app[CLIENT]
-        return client.routes.shard_of(name) if isinstance(client, ShardRouter) and client.data_shards else 0
+        return client.routes.shard_of(name) if client.data_shards else 0
 
     @cached_property
     def level(self) -> int:

@@ -16,8 +16,8 @@ from typing import Protocol, cast
 from aiohttp import web
 
 from trimaran.api.http.problem import Problem
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
 
@@ -190,7 +190,7 @@ def check_capacity(reservation: Reservation) -> None:
 
 
 def reserve_for_reply(
-    reservation: Reservation, reply: Reply, client: ClusterClient | None = None, operation: Operation | None = None
+    reservation: Reservation, reply: Reply, client: ShardRouter | None = None, operation: Operation | None = None
 ) -> None:
     """Reserve memory for the messages in a reply. Raises `Problem` if there is no capacity.
 

@@ -98,7 +98,7 @@ class TracingClient(ShardRouter):
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
-        """See `ClusterClient.submit`."""
+        """See `ShardRouter.submit`."""
         inner = operation.operation if type(operation) is Keyed else operation
         last, destination = _last_operation.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
         if last is None or not destination:

@@ -20,7 +20,6 @@ from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.audit import Detail
-from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.shards.removal import shards_to_drain
 from trimaran.storage.rights import Right
@@ -79,7 +78,7 @@ async def _change(
     app = request.config_dict
     old = next((node.address for node in app[CLIENT].status().nodes if node.name == name), None)
     try:
-        await app[CLIENT].change_members(verb, name, address, timeout_ms=app[SETTINGS].request_timeout_ms)
+        await app[CLIENT].shard_0.change_members(verb, name, address, timeout_ms=app[SETTINGS].request_timeout_ms)
     except ChangeRefusedError as refused:
         status, title, remedy = MEMBERSHIP_REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
@@ -101,7 +100,7 @@ async def move_member(request: web.Request) -> web.Response:
 async def remove_member(request: web.Request) -> web.Response:
     """Remove a member permanently. Its name cannot be used again."""
     name, client = _name(request), request.config_dict[CLIENT]
-    if isinstance(client, ShardRouter) and client.shard_map.version:
+    if client.shard_map.version:
         shard_map = await client.read_map(timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
         if shards := shards_to_drain(shard_map, client.status(), name):
             status, title, remedy = MEMBERSHIP_REFUSALS["node_has_replicas"]

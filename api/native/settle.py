@@ -26,8 +26,8 @@ from trimaran.api.native.receipts import (
 )
 from trimaran.api.native.submit import Submit, submit
 from trimaran.api.openapi.route import KEY, Route
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.settle_retries import PieceSubmitter
 from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack, spans_of
@@ -103,7 +103,7 @@ async def ack_messages(request: web.Request) -> web.Response:
     return respond(request, await ack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
-async def ack(submit_operation: Submit, queue: str, params: AckIn, client: ClusterClient) -> ResultsOut:
+async def ack(submit_operation: Submit, queue: str, params: AckIn, client: ShardRouter) -> ResultsOut:
     """Ack the messages of a request."""
     parsed = read_receipts(params.receipts)
     stale = await settle(submit_operation, parsed.claims, partial(ack_of, queue, params), client)
@@ -117,7 +117,7 @@ async def nack_messages(request: web.Request) -> web.Response:
     return respond(request, await nack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
-async def nack(submit_operation: Submit, queue: str, params: NackIn, client: ClusterClient) -> ResultsOut:
+async def nack(submit_operation: Submit, queue: str, params: NackIn, client: ShardRouter) -> ResultsOut:
     """Nack the messages of a request."""
     check_nack(params, "$")
     parsed = read_receipts(params.receipts)
@@ -145,7 +145,7 @@ async def extend_leases(request: web.Request) -> web.Response:
     return respond(request, await extend(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
-async def extend(submit_operation: Submit, queue: str, params: ExtendIn, client: ClusterClient) -> ResultsOut:
+async def extend(submit_operation: Submit, queue: str, params: ExtendIn, client: ShardRouter) -> ResultsOut:
     """Extend the leases of a request's messages."""
     parsed = read_receipts(params.receipts)
     stale = await settle(submit_operation, parsed.claims, partial(extend_of, queue, params), client)
@@ -189,7 +189,7 @@ async def settle(
     submit_operation: Submit,
     claims: list[Claim],
     operation: Callable[[list[Claim]], Ack | Nack | Extend],
-    client: ClusterClient,
+    client: ShardRouter,
 ) -> set[tuple[int, int]]:
     """Settle claims in several operations if there are many, so that other requests can run in between.
 

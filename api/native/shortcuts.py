@@ -44,7 +44,7 @@ class _Shortcut:
         self._access_index, self.account = request[GRANT].access_index, request[GRANT].owner
 
     def is_current(self) -> bool:
-        return self._client.access_index() == self._access_index
+        return self._client.shard_0.access_index() == self._access_index
 
     def _submit(self, key: str, body: bytes, reservation: Reservation) -> Submit:
         return partial(submit_with, self._submitter, reservation, self._scope.request_key(key, body) if key else None)

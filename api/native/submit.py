@@ -126,9 +126,7 @@ async def query(
 
 def router_of(request: web.Request) -> ShardRouter:
     """Return the gateway's router."""
-    client = request.config_dict[CLIENT]
-    assert isinstance(client, ShardRouter)
-    return client
+    return request.config_dict[CLIENT]
 
 
 def authorize_local_read(request: web.Request, operation: _O) -> _O:

@@ -59,7 +59,7 @@ async def list_changes(request: web.Request) -> web.Response:
     """List the latest requested changes from all nodes."""
     limit = integer(request, "limit", 100, 1, KEPT)
     await request.app[AUDIT].flush()
-    records, silent = await request.app[CLIENT].audit_records(limit, timeout_ms=TIMEOUT_MS)
+    records, silent = await request.app[CLIENT].shard_0.audit_records(limit, timeout_ms=TIMEOUT_MS)
     changes = [_change(record, request.app[KEYS].note_of(record.key)) for record in records]
     return respond(request, AuditOut(changes, silent))
 

@@ -14,8 +14,8 @@ import structlog
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured
 from trimaran.api.overview.queue_table import Queues, QueueTables
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 
@@ -30,7 +30,7 @@ _log = structlog.get_logger()
 class FlowRecorder:
     """Compares the counters of all queues with the previous sample, and adds the differences to the history."""
 
-    def __init__(self, client: ClusterClient, history: FlowHistory, tables: QueueTables) -> None:
+    def __init__(self, client: ShardRouter, history: FlowHistory, tables: QueueTables) -> None:
         self._client, self._history, self._tables = client, history, tables
         self._totals: dict[int, tuple[int, int]] | None = None
         """The total inflow and outflow of each series at the previous sample; None if there is no valid one."""

@@ -27,9 +27,9 @@ from trimaran.api.overview.backups import backup_problems, read_backup_status
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.rights import Right
@@ -266,14 +266,14 @@ async def find_problems(request: web.Request) -> Problems:
     return problems
 
 
-def without_queues(client: ClusterClient, error: ClusterError) -> Problems:
+def without_queues(client: ShardRouter, error: ClusterError) -> Problems:
     """Return the problems to report when the node's replica does not respond."""
     remedy = "Query another node, or wait. GET /readyz?verbose=1 shows why this node is not ready."
     unknown = Finding("queues-unknown", "note", f"This node cannot read its queues: {error.detail}", remedy)
     return Problems([*client.problems(), unknown])
 
 
-async def track_start_times(client: ClusterClient) -> None:
+async def track_start_times(client: ShardRouter) -> None:
     """Check for problems periodically, so that their start times are known even if no client asks."""
     while True:
         client.problems()

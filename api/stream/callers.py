@@ -58,7 +58,7 @@ class Caller:
 
     def is_current(self) -> bool:
         """Whether keys and quotas are known to be unchanged since the grant was made. If not, call `refresh`."""
-        index = self.client.access_index()
+        index = self.client.shard_0.access_index()
         return index is not None and index == self.grant.access_index
 
     async def refresh(self) -> None:

@@ -20,8 +20,8 @@ from contextlib import suppress
 from itertools import islice
 
 from trimaran.api.stream.subscriptions import Subscription
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.presence import Consumer
 from trimaran.storage.operations.receive import DeactivateConsumer
 from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
@@ -41,7 +41,7 @@ Results = dict[str, asyncio.Future[bool]]
 class Departures:
     """The consumers of one gateway that are in their grace period."""
 
-    def __init__(self, client: ClusterClient, pending_max: int) -> None:
+    def __init__(self, client: ShardRouter, pending_max: int) -> None:
         self._client, self._pending_max = client, pending_max
         self._pending: dict[Consumer, asyncio.Task[None]] = {}
         self._due: dict[str, Results] = {}

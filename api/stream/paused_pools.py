@@ -14,8 +14,8 @@ from math import inf
 from typing import Any
 
 from trimaran.api.stream.pools import Pool
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.settle import Extend
 
@@ -35,7 +35,7 @@ class PausedPools:
     """The visits to the queues of one gateway's paused pools. The pools of one queue share them."""
 
     def __init__(
-        self, client: ClusterClient, timeout_ms: int, start: Callable[[Coroutine[Any, Any, None]], object]
+        self, client: ShardRouter, timeout_ms: int, start: Callable[[Coroutine[Any, Any, None]], object]
     ) -> None:
         """`start` runs a task: see `Streams.start`."""
         self._client, self._timeout_ms, self._start = client, timeout_ms, start

@@ -239,7 +239,7 @@ class Pool:
                 if slowdowns != self._slowdowns:  # these messages would overtake the ones that were released
                     return
                 messages = await self._format(outcome, block)
-                if not caller.is_current() and caller.client.access_index() is not None:
+                if not caller.is_current() and caller.client.shard_0.access_index() is not None:
                     await caller.refresh()
                 if len(self._members) > 1 and any(each.about and each.about.group for each in outcome.deliveries):
                     self._dissolve()

@@ -103,7 +103,11 @@ class Streams:
     def check_callers(self) -> None:
         """Close the streams whose keys are no longer valid, even if they are idle."""
         for caller in self._callers.values():
-            if not caller.is_current() and caller.client.access_index() is not None and caller not in self._refreshing:
+            if (
+                not caller.is_current()
+                and caller.client.shard_0.access_index() is not None
+                and caller not in self._refreshing
+            ):
                 self._refreshing[caller] = self.start(self._refresh(caller))
 
     def check_pools(self, now_s: float) -> None:

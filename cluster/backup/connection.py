@@ -6,14 +6,15 @@ import asyncio
 import queue
 import threading
 import time
+from typing import Self
 
 import msgspec
 
 from trimaran.cluster.backup.errors import StoppedError
 from trimaran.cluster.backup.feed import Feed, View
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.links import Links
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import CONTROL_REQUEST, BackupRequest, BackupResponse, ControlResponse, Report
@@ -62,13 +63,13 @@ class _ShardFeed:
         return self._connection.feed(shard)
 
 
-class _DataShardConnection(DataShardClient):
-    """The connections to a data shard, which pass their responses to its feed."""
+class _ShardConnection(ShardClient):
+    """The connections to a shard, which pass their responses to its feed."""
 
-    def attach(self, feed: _ShardFeed) -> Links:
-        """Return the links. Call this before the event loop runs again, so before any of them connects."""
-        self._feed, self._links.is_backup = feed, True
-        return self._links
+    def attach(self, feed: _ShardFeed) -> Self:
+        """Call this before the event loop runs again, so before any link connects."""
+        self._feed, self.links.is_backup = feed, True
+        return self
 
     def _on_response(self, response: ControlResponse) -> None:
         if isinstance(response, BackupResponse):
@@ -77,17 +78,19 @@ class _DataShardConnection(DataShardClient):
             super()._on_response(response)
 
 
+class _DataShardConnection(_ShardConnection, DataShardClient):
+    """The same for a data shard."""
+
+
 class BackupConnection(ShardRouter):
     """Provides a `Feed` for each shard, which it finds through the map. Create, start and close it in an event loop."""
 
     def __init__(self, node: str, own: str, tls: Tls | None) -> None:
         """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH"."""
+        self._feeds: dict[int, _ShardFeed] = {}
         super().__init__(node, own, tls)
-        self._links.is_backup = True
         self._loop = asyncio.get_running_loop()
         self._stopping = threading.Event()
-        self._feeds: dict[int, _ShardFeed] = {}
-        self._shard_links = {0: self._links}
         self._closing: asyncio.Future[list[None]] | None = None
         self.views = {0: self._build_view(0)}
 
@@ -108,31 +111,31 @@ class BackupConnection(ShardRouter):
         for feed in list(self._feeds.values()):
             feed.inbox.put(None)
 
+    def _connect_shard_0(self) -> ShardClient:
+        return _ShardConnection(self.node, self._own, self._tls, self._on_report).attach(self.feed())
+
     def _connect(self, shard: int) -> DataShardClient:
-        client = _DataShardConnection(self._node, shard, self._links.cluster, self._tls, self.submit, self.announcer)
-        self._shard_links[shard] = client.attach(self.feed(shard))
-        return client
+        cluster = self.shard_0.links.cluster
+        client = _DataShardConnection(self.node, shard, cluster, self._tls, self.submit, self.announcer)
+        return client.attach(self.feed(shard))
 
     def _on_report(self, name: str, report: Report) -> None:
-        if self.layout.cluster not in ("", self._links.cluster):  # unlike a gateway, this process outlives its node
+        if self.layout.cluster not in (
+            "",
+            self.shard_0.links.cluster,
+        ):  # unlike a gateway, this process outlives its node
             self._closing = asyncio.gather(*(client.close() for client in self.data_shards.values()))
-            self.layout, self.data_shards, self._shard_links = Layout(), {}, {0: self._links}
+            self.layout, self.data_shards = Layout(), {}
         super()._on_report(name, report)
 
-    def _on_response(self, response: ControlResponse) -> None:
-        if isinstance(response, BackupResponse):
-            self.feed().inbox.put(response)
-        else:
-            super()._on_response(response)
-
     def _refresh_views(self) -> None:
-        self.views = {shard: self._build_view(shard) for shard in self._shard_links}
+        self.views = {shard: self._build_view(shard) for shard in self.clients}
         self._loop.call_later(VIEW_S, self._refresh_views)
 
     def _build_view(self, shard: int) -> View:
-        links, own = self._shard_links[shard], self._links.own
+        links, own = self.client_of(shard).links, self.shard_0.links.own
         if own.report is None:
-            cause = f"node {self._node} is not running here ({own.cause or 'no response'})"
+            cause = f"node {self.node} is not running here ({own.cause or 'no response'})"
             return _no_view(f"{cause}: start it, and run this as its user with its --config")
         leader = links.leader.name if links.leader is not None else None
         members = [links.of(member.name) for member in links.members]
@@ -143,7 +146,7 @@ class BackupConnection(ShardRouter):
             for report in reports
             if report.level_max >= BACKUP_LEVEL and report.has_quorum and report.trouble is None
         ]
-        sources = sorted(healthy, key=lambda name: (name == leader, node_of(name) != self._node, name))
+        sources = sorted(healthy, key=lambda name: (name == leader, node_of(name) != self.node, name))
         cause = f"shard {shard} {_NO_LEADER}" if shard else f"the cluster {_NO_LEADER}"
         sending = [
             link.report.node
@@ -153,7 +156,7 @@ class BackupConnection(ShardRouter):
         return View(links.cluster, leader, sources, outdated, cause, sending)
 
     def _send(self, shard: int, node: str, request: bytes) -> None:
-        link = self._shard_links[shard].of(node) if shard in self._shard_links else None
+        link = self.client_of(shard).links.of(node) if shard in self.clients else None
         # The node may have restarted with an older release, which would close the connection.
         if link and link.connection and link.report and link.report.level_max >= BACKUP_LEVEL:
             link.connection.send(CONTROL_REQUEST, request)

@@ -19,14 +19,14 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypeVar
 
 import structlog
 from msgspec.structs import replace
 
-from trimaran.cluster.client.control import ControlClient
+from trimaran.cluster.client.control import ControlClient, Observer
 from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.full_stores import describe_shortage
@@ -36,9 +36,8 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.clock_wait import is_clock_refusal
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.tls import Tls, WatchedCertificates
+from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
-from trimaran.cluster.runtime.process import forever
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
@@ -81,7 +80,7 @@ _log = structlog.get_logger()
 
 
 class Submit(Protocol):
-    """The type of `ClusterClient.submit`, for operations without a block."""
+    """The type of `ShardClient.submit`, for operations without a block."""
 
     def __call__(self, operation: Operation, *, timeout_ms: int) -> Awaitable[Reply[Any]]:
         """Submit an operation."""
@@ -105,18 +104,20 @@ class _Call:
     """Whether the consumer has disconnected. Messages that are delivered late are then released."""
 
 
-class ClusterClient(ControlClient):
+class ShardClient(ControlClient):
     """Connects one gateway to a shard."""
 
     def __init__(
-        self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[WatchedCertificates] = ()
+        self,
+        node: str,
+        own: str,
+        tls: Tls | None = None,
+        observe: Observer = lambda name, report: None,
+        route: Submit | None = None,
     ) -> None:
-        """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH".
-
-        `certificates` are the node's other certificates, for which `status` also reports warnings.
-        """
-        super().__init__(node, own, tls, certificates)
-        self.announcer = self._links.announcer
+        """See `ControlClient`. `route` submits the release of messages, whose queue may have moved to another shard."""
+        super().__init__(node, own, tls, observe)
+        self.announcer = self.links.announcer
         self._session = secrets.randbits(63) | 1
         self._seq = 0
         self._answered_below = 1
@@ -128,23 +129,18 @@ class ClusterClient(ControlClient):
         self._merging = Merging(self._schedule_flush)
         self._deadlines = Deadlines(self._time_out)
         self._release_tasks: set[asyncio.Task[None]] = set()
-        self._tls = tls
-        self._tls_watchers: list[asyncio.Task[None]] = []
-        self._submit_release: Submit | None = None
-        """Submits the release of messages instead of `submit`, in case their queue has moved to another shard."""
+        self._route_release = route
 
-    async def start(self) -> None:
-        """Start connecting to the replicas, and watching the certificates, whose problems this client reports."""
-        self._links.start()
-        if self._tls is not None:
-            self._tls_watchers.append(forever(self._tls.watch()))
+    def start(self) -> None:
+        """Start connecting to the replicas."""
+        self.links.start()
 
     async def close(self) -> None:
         """Close every connection. Requests in flight fail with `ClusterError`."""
-        tasks = [*self._release_tasks, *self._tls_watchers]
+        tasks = list(self._release_tasks)
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, self._links.close(), return_exceptions=True)
+        await asyncio.gather(*tasks, self.links.close(), return_exceptions=True)
         self._fail_all("this gateway is stopping")
 
     @property
@@ -161,7 +157,7 @@ class ClusterClient(ControlClient):
     @property
     def has_old_idempotency_keys(self) -> bool:
         """Whether idempotency records from before a store migration may still exist."""
-        return self._links.has_old_idempotency_keys
+        return self.links.has_old_idempotency_keys
 
     # --- operations ---------------------------------------------------------------------------------------------------
 
@@ -231,7 +227,7 @@ class ClusterClient(ControlClient):
 
     def _drop_unsupported_limits(self, call: _Call, receive: Receive) -> None:
         """Remove the limits that the shard's level lacks from a receive, so that consumers work during an upgrade."""
-        if any(report.level >= level_of(receive) for report in self._links.reports().values()):
+        if any(report.level >= level_of(receive) for report in self.links.reports().values()):
             return
         plain = call.receive = replace(receive, bytes_max=0, one_per_group=False)
         call.operation = replace(call.operation, operation=plain) if type(call.operation) is Keyed else plain
@@ -297,7 +293,7 @@ class ClusterClient(ControlClient):
     def _flush(self) -> None:
         """Send the queued operations, in one frame if they fit. Without a leader they stay queued."""
         self._flushing = False
-        leader = self._links.leader
+        leader = self.links.leader
         if leader is None:
             return
         for merged in self._merging.take():
@@ -394,7 +390,7 @@ class ClusterClient(ControlClient):
 
         async def send() -> None:
             try:
-                await (self._submit_release or self.submit)(nack, timeout_ms=NACK_TIMEOUT_MS)
+                await (self._route_release or self.submit)(nack, timeout_ms=NACK_TIMEOUT_MS)
             except ClusterError as error:
                 _log.warning(
                     "cannot release the messages of a disconnected consumer", queue=nack.queue, cause=error.detail

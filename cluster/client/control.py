@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal, cast
@@ -15,23 +15,12 @@ from typing import Literal, cast
 import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
-from trimaran.cluster.client.clock_problems import find_clock_problems
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD, ClusterError
-from trimaran.cluster.client.full_stores import find_full_stores
-from trimaran.cluster.client.known_damage import find_known_damage
 from trimaran.cluster.client.links import Leader, Links
-from trimaran.cluster.client.problems import (
-    WRONG_SEAL_KEY,
-    Finding,
-    FindingTracker,
-    Severity,
-    find_problems,
-    find_upgrade_notes,
-)
-from trimaran.cluster.client.status import NodeStatus, Status, member_status, read_status
+from trimaran.cluster.client.status import NodeStatus, member_status
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.tls import Tls, WatchedCertificates
+from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     AuditRequest,
@@ -49,7 +38,6 @@ from trimaran.cluster.network.wire import (
     MemberChangeResponse,
     MetricsRequest,
     MetricsResponse,
-    Notice,
     PublishChecks,
     Report,
     ResourcesRequest,
@@ -63,8 +51,10 @@ from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.levels import NODE_REPORTS_LEVEL
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT, is_query
+from trimaran.storage.operations.entry import Outcome, OutcomeT, Query, is_query
 from trimaran.storage.operations.refusals import Refused
+
+Observer = Callable[[str, Report], None]
 
 
 class ShardDigest(msgspec.Struct, frozen=True):
@@ -85,20 +75,21 @@ class _PendingChange:
 
 
 class ControlClient:
-    """The base class of `ClusterClient`, which sends its control requests and reports the cluster's status."""
+    """The base class of `ShardClient`, which sends its control requests."""
 
     _links_type = Links
 
-    def __init__(self, node: str, own: str, tls: Tls | None, certificates: Sequence[WatchedCertificates]) -> None:
-        """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH"."""
+    def __init__(self, node: str, own: str, tls: Tls | None, observe: Observer) -> None:
+        """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH".
+
+        `observe` gets the name and the report of a replica whenever one arrives.
+        """
         self._node = node
-        self._certificates = [*([tls] if tls is not None else []), *certificates]
-        self._findings = FindingTracker()
         self._request_number = 0
         self._responses: dict[int, asyncio.Future[ControlResponse]] = {}
         self._changes: dict[int, _PendingChange] = {}
         self._no_majority = NO_MAJORITY
-        self._links = self._links_type(
+        self.links = self._links_type(
             node,
             own,
             tls,
@@ -107,11 +98,8 @@ class ControlClient:
             on_leader=self._on_leader,
             on_own_lost=self._on_own_lost,
             on_isolated=self._on_isolated,
-            on_report=self._on_report,
+            on_report=observe,
         )
-
-    def _on_report(self, name: str, report: Report) -> None:
-        """React to a replica's report. Only the router does."""
 
     def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         raise NotImplementedError
@@ -136,27 +124,29 @@ class ControlClient:
 
     def _raise_if_unavailable(self) -> None:
         """Raise `ClusterError` if this node was removed or cannot reach a majority."""
-        self._raise_if_removed()
-        if self._links.is_isolated:
+        self.raise_if_removed()
+        if self.links.is_isolated:
             raise ClusterError("not_done", NO_MAJORITY)
 
     @property
-    def _is_removed(self) -> bool:
-        own = self._links.own.report
+    def is_removed(self) -> bool:
+        """Whether this node was removed from the cluster."""
+        own = self.links.own.report
         return own is not None and own.is_removed
 
-    def _raise_if_removed(self) -> None:
-        if self._is_removed:
+    def raise_if_removed(self) -> None:
+        """Raise `ClusterError` if this node was removed from the cluster."""
+        if self.is_removed:
             raise ClusterError("not_done", f"{self._node} was removed from the cluster")
 
     @property
     def shard(self) -> int:
         """The shard to which this client connects."""
-        return self._links.shard
+        return self.links.shard
 
     def reports(self) -> dict[str, Report]:
         """Return the latest report of each connected replica of this shard, and of each that is copying it."""
-        return self._links.reports()
+        return self.links.reports()
 
     def reports_by_node(self) -> dict[str, Report]:
         """Return the latest report of each connected replica of this shard, under the name of its node."""
@@ -164,83 +154,26 @@ class ControlClient:
 
     def leader_report(self) -> Report | None:
         """Return the latest report of this shard's leader, or None if no leader is known."""
-        link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
+        link = self.links.of(self.links.leader.name) if self.links.leader is not None else None
         return None if link is None else link.report
-
-    def _leader_reports(self) -> dict[int, Report | None]:
-        """Return the `leader_report` of each shard that this client knows."""
-        return {self._links.shard: self.leader_report()}
 
     @property
     def is_on_leader(self) -> bool:
         """Whether this gateway's node leads this shard."""
-        return self._links.leader is not None and node_of(self._links.leader.name) == self._node
+        return self.links.leader is not None and node_of(self.links.leader.name) == self._node
 
     def replica_statuses(self) -> dict[str, NodeStatus]:
         """Return the status of each replica of this shard, and of each that is copying it, by replica name."""
         report, now_s = self.leader_report(), time.monotonic()
-        members = self._links.members if report is None else report.members
-        return {member.name: member_status(member, self._links, now_s) for member in members}
-
-    def _read_status(self) -> Status:
-        return read_status(self._node, self._links)
-
-    def status(self) -> Status:
-        """Return the cluster's status from the latest reports. Does no I/O."""
-        status = self._read_status()
-        return msgspec.structs.replace(status, warnings=[found.what for found in self._find_problems(status)])
-
-    def problems(self) -> list[Finding]:
-        """Return the problems of the cluster, and of the nodes' certificates and seal keys. Does no I/O."""
-        status = self._read_status()
-        return self._findings.stamp([*self._find_problems(status), *self._find_notes(status)])
-
-    def _find_notes(self, status: Status) -> list[Finding]:
-        """Return the findings that `Status.warnings` leaves out, because scripts wait for those to clear."""
-        return [*find_known_damage(status), *find_upgrade_notes(status)]
-
-    def _find_problems(self, status: Status) -> list[Finding]:
-        notices = self._certificate_notices()
-        for name, checks in self.self_checks().items():
-            for notice in checks.notices if checks is not None else ():
-                if notice.code != "certificate":
-                    notices.append(notice)
-                elif name != self._node:  # this node's own certificates are already listed
-                    notices.append(msgspec.structs.replace(notice, what=f"{name}: {notice.what}"))
-        explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
-        reports, shard = self.reports_by_node(), status.shards[0]
-        found = find_problems(status.nodes, shard, reports, has_shards=len(status.shards) > 1)
-        if self._is_removed:
-            what = f"{self._node} was removed from the cluster, and refuses all requests"
-            remedy = "Stop it, and point clients and load balancers at the other nodes."
-            found = iter([Finding("node-removed", "critical", what, remedy, node=self._node)])
-        return [
-            *(each for each in found if each.code != "node-unfit" or each.node not in explained),
-            *find_full_stores(shard, status.nodes, reports),
-            *find_clock_problems(self._leader_reports()),
-            *(
-                Finding(each.code, each.severity, each.what, each.remedy, node=each.node)
-                for each in dict.fromkeys(notices)
-            ),
-        ]
-
-    def _certificate_notices(self) -> list[Notice]:
-        notices = []
-        for watched in self._certificates:
-            severity: Severity = "critical" if watched.is_expired else "warning"
-            remedy = f"Renew it: {watched.remedy}."
-            notices += [
-                Notice("certificate", severity, what[:1].upper() + what[1:], remedy, self._node)
-                for what in watched.warnings()
-            ]
-        return notices
+        members = self.links.members if report is None else report.members
+        return {member.name: member_status(member, self.links, now_s) for member in members}
 
     def self_checks(self) -> dict[str, SelfChecks | None]:
         """Return the self-checks of each connected member, or None for one that has not published yet. Does no I/O.
 
         Release 0.1.0 never publishes any, so its nodes get an empty result.
         """
-        links = {member.name: self._links.of(member.name) for member in self._links.members}
+        links = {member.name: self.links.of(member.name) for member in self.links.members}
         reports = {name: link.report for name, link in links.items() if link is not None and link.report is not None}
         return {
             name: each.checks if each.level_max >= NODE_REPORTS_LEVEL else SelfChecks()
@@ -248,9 +181,8 @@ class ControlClient:
         }
 
     def publish_self_checks(self, checks: SelfChecks) -> None:
-        """Publish `checks` and this node's certificate problems to all gateways, through the local replica's report."""
-        checks = msgspec.structs.replace(checks, notices=[*checks.notices, *self._certificate_notices()])
-        own = self._links.own
+        """Publish `checks` to all gateways, through the local replica's report."""
+        own = self.links.own
         if own.connection is not None and (own.report is None or own.report.checks != checks):
             own.connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(PublishChecks(0, checks)))
 
@@ -272,8 +204,8 @@ class ControlClient:
         change = self._changes[number] = _PendingChange(
             msgspec.msgpack.encode(MemberChangeRequest(number, verb, name, address))
         )
-        if self._links.leader is not None:
-            self._send_change(change, self._links.leader)
+        if self.links.leader is not None:
+            self._send_change(change, self.links.leader)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 result = await response
@@ -293,19 +225,19 @@ class ControlClient:
 
     def request_handover(self, to: str) -> None:
         """Ask the leader of a data shard to hand over to the replica `to`."""
-        if self._links.leader is not None:
-            self._links.leader.connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(HandoverRequest(0, to)))
+        if self.links.leader is not None:
+            self.links.leader.connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(HandoverRequest(0, to)))
 
     def access_index(self) -> int | None:
         """Return the index of the last entry that created or revoked an access key, or None if no leader is known."""
-        link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
+        link = self.links.of(self.links.leader.name) if self.links.leader is not None else None
         return None if link is None or link.report is None else link.report.access_index
 
     async def scrub(self, *, timeout_ms: int) -> int:
         """Ask the leader for a scrub pass. Return a cluster time that precedes its start. Raises `ClusterError`."""
-        if self._links.leader is None:
+        if self.links.leader is None:
             raise ClusterError("not_done", "no leader is known")
-        response = await self._request(ScrubRequest, timeout_ms, self._links.leader.connection)
+        response = await self._request(ScrubRequest, timeout_ms, self.links.leader.connection)
         assert isinstance(response, ScrubResponse)
         if response.trouble is not None:
             raise ClusterError("not_done", response.trouble)
@@ -313,7 +245,7 @@ class ControlClient:
 
     async def resync(self, nodes: list[str], source: str, *, timeout_ms: int) -> None:
         """Make each of `nodes` replace its state with a snapshot from `source`. Raises `ClusterError`."""
-        connections = [link.connection for name in nodes if (link := self._links.of(name)) and link.connection]
+        connections = [link.connection for name in nodes if (link := self.links.of(name)) and link.connection]
         if len(connections) < len(nodes):
             raise ClusterError("not_done", "a node is unreachable")
         requests = [
@@ -348,10 +280,10 @@ class ControlClient:
 
     def _upgraded_replicas(self) -> dict[str, Connection | None]:
         """Return each member's connection; None if there is none, or if it runs release 0.1.0."""
-        links = {member.name: self._links.of(member.name) for member in self._links.members}
+        links = {member.name: self.links.of(member.name) for member in self.links.members}
         return {
             name: link.connection if link and link.report and link.report.level_max >= NODE_REPORTS_LEVEL else None
-            for name, link in (links if self._links.shard else links | {self._node: self._links.own}).items()
+            for name, link in (links if self.links.shard else links | {self._node: self.links.own}).items()
         }
 
     async def _request_all(
@@ -374,7 +306,7 @@ class ControlClient:
         assert isinstance(response, DigestResponse)
         if response.trouble is not None:
             raise ClusterError("not_done", response.trouble)
-        return ShardDigest(self._links.shard, response.applied_index, response.digest.hex(), response.records)
+        return ShardDigest(self.links.shard, response.applied_index, response.digest.hex(), response.records)
 
     async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:
         """Report this gateway's metrics, and return those of the node's replica and of all its gateways.
@@ -387,7 +319,7 @@ class ControlClient:
 
     async def replica_metrics(self, name: str, *, timeout_ms: int) -> ShardMetrics:
         """Return the metrics of a replica of this data shard, or of one that is copying it. Raises `ClusterError`."""
-        link = self._links.of(name)
+        link = self.links.of(name)
         if link is None or link.connection is None:
             raise ClusterError("not_done", f"the replica {name} is unreachable")
         # The gateway's own metrics are reported only to shard 0.
@@ -404,8 +336,8 @@ class ControlClient:
         """Return the latest audit records of all nodes, newest first, and the names of the nodes that did not
         respond.
         """
-        links = {member.name: self._links.of(member.name) for member in self._links.members}
-        links[self._node] = self._links.own
+        links = {member.name: self.links.of(member.name) for member in self.links.members}
+        links[self._node] = self.links.own
 
         async def fetch(connection: Connection | None) -> list[ChangeRecord] | None:
             if connection is None:
@@ -429,15 +361,24 @@ class ControlClient:
         assert isinstance(response, LocalReadResponse)
         return cast("LocalReadResponse[OutcomeT | Refused]", response)
 
+    async def read_from(self, name: str, query: Query, *, timeout_ms: int) -> Outcome:
+        """Answer `query` from the applied state of the replica `name`. Raises `ClusterError`."""
+        link = self.links.of(name)
+        if link is None or link.connection is None:
+            raise ClusterError("not_done", f"the replica {name} is unreachable")
+        response = await self._request(partial(LocalReadRequest, query=query), timeout_ms, link.connection)
+        assert isinstance(response, LocalReadResponse)
+        return response.outcome
+
     def _reader(self) -> Connection | None:
         """Return the connection for local reads."""
-        return self._links.own.connection
+        return self.links.own.connection
 
     async def _request(
         self, request: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None
     ) -> ControlResponse:
         """Send a control request over `connection`, by default to this node's replica, and wait for the response."""
-        connection = connection or self._links.own.connection
+        connection = connection or self.links.own.connection
         if connection is None:
             raise _no_shard()
         self._request_number += 1

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from math import inf
 
 from msgspec.structs import replace
 
-from trimaran.cluster.client.client import ClusterClient, Submit
+from trimaran.cluster.client.client import ShardClient, Submit
+from trimaran.cluster.client.control import Observer
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Link, Links
 from trimaran.cluster.client.status import STALE_S, NodeStatus, ShardStatus, member_status
@@ -65,11 +66,11 @@ class _DataShardLinks(Links):
             self._on_own_lost()
 
 
-class DataShardClient(ClusterClient):
+class DataShardClient(ShardClient):
     """Connects one gateway to one data shard."""
 
     _links_type = _DataShardLinks
-    _links: _DataShardLinks
+    links: _DataShardLinks
 
     def __init__(
         self,
@@ -79,30 +80,27 @@ class DataShardClient(ClusterClient):
         tls: Tls | None,
         route: Submit,
         announcer: Announcer,
-        observe: Callable[[str, Report], None] = lambda name, report: None,
+        observe: Observer = lambda name, report: None,
     ) -> None:
         """`route` submits an operation to the shard that has its queue by then. `observe` gets every report."""
-        super().__init__(node, "", tls)
-        self.started_s, self._observe = time.monotonic(), observe
-        self._links.shard, self._links.cluster, self._submit_release = shard, cluster, route
-        self._links.announcer = announcer
+        super().__init__(node, "", tls, observe, route)
+        self.started_s = time.monotonic()
+        self.links.shard, self.links.cluster = shard, cluster
+        self.links.announcer = announcer
         self._no_majority = f"shard {shard} has no majority that this node can reach"
-        self._links.start()
+        self.start()
 
     def follow(self, addresses: Mapping[str, str]) -> None:
         """Keep connections to exactly these replicas."""
-        self._links.follow(addresses)
-
-    def _on_report(self, name: str, report: Report) -> None:
-        self._observe(name, report)
+        self.links.follow(addresses)
 
     def _raise_if_unavailable(self) -> None:
-        if self._links.is_isolated:
+        if self.links.is_isolated:
             raise ClusterError("not_done", self._no_majority)
 
     def _reader(self) -> Connection:
         """Return this node's replica if it is ready, otherwise the leader, otherwise the most current replica."""
-        links, now_s = self._links, time.monotonic()
+        links, now_s = self.links, time.monotonic()
         leader = links.leader.name if links.leader is not None else None
         ranked = [
             ((report.trouble is None, link is links.own, name == leader, report.applied_index), link.connection)
@@ -118,7 +116,7 @@ class DataShardClient(ClusterClient):
 
     def unready_reason(self, name: str) -> str | None:
         """Return why the replica `name` is not ready, or None if it is."""
-        link = self._links.of(name)
+        link = self.links.of(name)
         if link is None or link.report is None or time.monotonic() - link.heard_s >= STALE_S:
             return "this node's replica does not respond"
         return link.report.trouble or (None if link.report.has_quorum else "its replica cannot reach a majority")
@@ -128,7 +126,7 @@ class DataShardClient(ClusterClient):
 
         Only a leader's membership is sure to be current. Without one, the `settled` replicas count as the voters.
         """
-        links, report, now_s = self._links, self.leader_report(), time.monotonic()
+        links, report, now_s = self.links, self.leader_report(), time.monotonic()
         known = {} if report is None else {member.name: member for member in report.members}
         members = [
             known.get(name) or MemberReport(name, address, report is None and name in settled)
@@ -139,7 +137,7 @@ class DataShardClient(ClusterClient):
 
     def shard_status(self) -> ShardStatus:
         """Return the shard's status, as its leader reports it. The leader is given by the name of its node."""
-        links = self._links
+        links = self.links
         reports = {name: report for name, report in links.reports().items() if shard_of(name) == links.shard}
         if links.leader is not None and (report := reports.get(links.leader.name)) is not None:
             leader, trouble = node_of(report.node), None

@@ -7,15 +7,15 @@ that time a gateway looks for one before it submits a request with an idempotenc
 
 from __future__ import annotations
 
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
 
 Digests = tuple[bytes, bytes]
 """The name of an idempotency record, and the fingerprint of its request."""
 
 
-async def choose_digests(client: ClusterClient, new: Digests, old: Digests, timeout_ms: int) -> Digests:
+async def choose_digests(client: ShardRouter, new: Digests, old: Digests, timeout_ms: int) -> Digests:
     """Return `old` if a format-2 record exists under that name, otherwise `new`.
 
     Such records are never created any more, so a name that has none now will never have one. Raises `ClusterError`.

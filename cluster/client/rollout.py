@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from trimaran.cluster.client.router import READING_MAP, ShardRouter
+from trimaran.cluster.client.diagnosis import READING_MAP
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.shard_problems import settled_replicas
 from trimaran.cluster.raft.names import node_of
 

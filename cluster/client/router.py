@@ -1,7 +1,6 @@
 """Routes a gateway's operations to the shards of their names.
 
-The router is the client of shard 0, and has one more client for each data shard. Until a cluster has data shards, it
-passes everything straight to shard 0.
+The router has one client for each shard. Until a cluster has data shards, it passes everything straight to shard 0.
 
 The cached map may be outdated, because every shard checks ownership itself. An operation stays with one shard until
 that shard responds, and is routed again only after the refusal `MOVED`, which proves that it had no effect there.
@@ -14,14 +13,13 @@ import posixpath
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, cast
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.data_shard import DataShardClient
+from trimaran.cluster.client.diagnosis import Diagnosis
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.gathering import Gathering, RefusedError, all_of
 from trimaran.cluster.client.merging import NO_BLOCK
@@ -31,20 +29,13 @@ from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.resume import resume_all
-from trimaran.cluster.client.shard_problems import (
-    ShardReports,
-    find_change_notes,
-    find_outage,
-    find_removed_replicas,
-    find_shard_problems,
-    settled_replicas,
-)
-from trimaran.cluster.client.status import ShardStatus, Status
+from trimaran.cluster.client.status import Status
 from trimaran.cluster.forced_recoveries import recovery_count
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
-from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse, Report
+from trimaran.cluster.network.wire import LocalReadResponse, Report, SelfChecks
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.layout import Layout, socket_name
+from trimaran.cluster.runtime.process import forever
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, OutcomeT, is_query
@@ -60,13 +51,12 @@ RETRY_S = (0.05, 0.8)
 """Initial and maximum delay before an operation that was answered `MOVED` is retried, unless a new map arrives."""
 SIDE_TIMEOUT_MS = 2000
 """Timeout for reading the map, and for the requests to data shards that may fail without failing the client's."""
-READING_MAP = "this node is reading the shard map"
 STILL_MOVING = "the queue is moving to another shard, which took too long"
 
 _MOVED: Reply[Any] = Reply(Refused(MOVED), NO_BLOCK)
 
 
-class ShardRouter(ClusterClient):
+class ShardRouter:
     """Connects one gateway to all shards."""
 
     _has_read_map = False
@@ -75,9 +65,16 @@ class ShardRouter(ClusterClient):
     def __init__(
         self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[WatchedCertificates] = ()
     ) -> None:
-        """See `ClusterClient`. The sockets of this node's other replicas are in the same folder as `own`."""
-        super().__init__(node, own, tls, certificates)
-        self._own = own
+        """`node` is this node's name, and `own` is the address of its replica of shard 0, as "unix:PATH".
+
+        The sockets of its other replicas are in the same folder. `certificates` are the node's other certificates,
+        whose problems `status` also reports.
+        """
+        self.node, self._own, self._tls = node, own, tls
+        self.shard_0 = self._connect_shard_0()
+        """The client for shard 0, and for the control requests that concern the whole cluster."""
+        self.announcer = self.shard_0.announcer
+        self._diagnosis = Diagnosis(self, [*([tls] if tls is not None else []), *certificates])
         self.layout = Layout()
         """The latest known map, with the addresses of the nodes."""
         self.routes = Routes(())
@@ -85,35 +82,49 @@ class ShardRouter(ClusterClient):
         self.own_history = OwnReplicas(node)
         self._map_changed = asyncio.Event()
         self._fetching: asyncio.Task[None] | None = None
+        self._watching_tls: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Start connecting to the replicas, and watching the certificates."""
+        self.shard_0.start()
+        if self._tls is not None:
+            self._watching_tls = forever(self._tls.watch())
 
     async def close(self) -> None:
-        """See `ClusterClient.close`."""
-        if self._fetching is not None:
-            self._fetching.cancel()
-        await asyncio.gather(super().close(), *(client.close() for client in self.data_shards.values()))
+        """Close every connection. Requests in flight fail with `ClusterError`."""
+        tasks = [task for task in (self._fetching, self._watching_tls) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*(client.close() for client in self.clients.values()))
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    @property
+    def clients(self) -> dict[int, ShardClient]:
+        """The client of each shard."""
+        return {0: self.shard_0, **self.data_shards}
 
     @property
     def in_flight(self) -> int:
-        """See `ClusterClient.in_flight`."""
-        return super().in_flight + sum(client.in_flight for client in self.data_shards.values())
+        """Number of requests that are waiting for a response."""
+        return sum(client.in_flight for client in self.clients.values())
 
     @property
     def submitted(self) -> int:
-        """See `ClusterClient.submitted`."""
-        return super().submitted + sum(client.submitted for client in self.data_shards.values())
+        """Total number of operations submitted so far."""
+        return sum(client.submitted for client in self.clients.values())
 
-    def client_of(self, shard: int) -> ClusterClient:
+    def client_of(self, shard: int) -> ShardClient:
         """Return the client of one shard, for its control requests and reports. Use `submit_to` for operations."""
-        return self.data_shards[shard] if shard else self
+        return self.data_shards[shard] if shard else self.shard_0
 
     def recovery_count(self, shard: int) -> int:
         """Return how often a shard has been recovered by force, according to its replicas' reports."""
         return recovery_count(max((each.term for each in self.client_of(shard).reports().values()), default=0))
 
-    def own_replicas(self) -> dict[str, ClusterClient]:
+    def own_replicas(self) -> dict[str, ShardClient]:
         """Return the data replicas that this node should run, by name, each with the client that connects to it."""
         layout = self.layout
-        return {name: self.client_of(layout.followed_shard(name)) for name in layout.replicas_on(self._node)}
+        return {name: self.client_of(layout.followed_shard(name)) for name in layout.replicas_on(self.node)}
 
     # --- the map ------------------------------------------------------------------------------------------------------
 
@@ -125,7 +136,7 @@ class ShardRouter(ClusterClient):
     @property
     def is_map_outdated(self) -> bool:
         """Whether a replica of shard 0 reports a map that this gateway has not read yet."""
-        return any(report.map_version > self.shard_map.version for report in self.reports().values())
+        return any(report.map_version > self.shard_map.version for report in self.shard_0.reports().values())
 
     @property
     def is_reading_first_map(self) -> bool:
@@ -157,70 +168,77 @@ class ShardRouter(ClusterClient):
                     await self._map_changed.wait()
 
     def _follow(self, shard_map: ShardMap) -> None:
-        links = self._links
+        links = self.shard_0.links
         nodes = {member.name: member.address for member in links.members}
         self.layout = Layout(links.cluster, nodes, shard_map)
         for shard in shard_map.shards:
             if shard not in self.data_shards:
                 self.data_shards[shard] = self._connect(shard)
             addresses = self.layout.group(shard)
-            local = [name for name in addresses if node_of(name) == self._node and self._own.startswith("unix:")]
+            local = [name for name in addresses if node_of(name) == self.node and self._own.startswith("unix:")]
             folder = posixpath.dirname(self._own)
             self.data_shards[shard].follow(addresses | {name: f"{folder}/{socket_name(name)}" for name in local})
 
+    def _connect_shard_0(self) -> ShardClient:
+        return ShardClient(self.node, self._own, self._tls, self._on_report, self.submit)
+
     def _connect(self, shard: int) -> DataShardClient:
-        cluster, observe = self._links.cluster, self.own_history.on_report
-        return DataShardClient(self._node, shard, cluster, self._tls, self.submit, self.announcer, observe)
+        cluster, observe = self.shard_0.links.cluster, self.own_history.on_report
+        return DataShardClient(self.node, shard, cluster, self._tls, self.submit, self.announcer, observe)
 
     def _on_report(self, name: str, report: Report) -> None:
         self.own_history.on_report(name, report)  # the copies of the first split follow shard 0
-        if not self._has_read_map and name == self._node and report.trouble is None:
+        if not self._has_read_map and name == self.node and report.trouble is None:
             self._has_read_map = not self.is_map_outdated
         if not report.map_version:
             return
         if report.map_version > self.shard_map.version and (self._fetching is None or self._fetching.done()):
             self._fetching = asyncio.create_task(self._fetch_map())
-        if self.shard_map.version and self.layout.nodes != {each.name: each.address for each in self._links.members}:
+        if self.shard_map.version and self.layout.nodes != {
+            each.name: each.address for each in self.shard_0.links.members
+        }:
             self._follow(self.shard_map)
 
     async def _fetch_map(self) -> None:
         """Read the map from the replica of shard 0 that reports the latest. That needs no leader."""
-        while reports := self.reports():
+        while reports := self.shard_0.reports():
             name = max(reports, key=lambda name: reports[name].map_version)
-            link = self._links.of(name)
-            if reports[name].map_version <= self.shard_map.version or link is None or link.connection is None:
+            if reports[name].map_version <= self.shard_map.version:
                 return
             try:
-                request = partial(LocalReadRequest, query=GetShardMap())
-                response = await self._request(request, SIDE_TIMEOUT_MS, link.connection)
+                outcome = await self.shard_0.read_from(name, GetShardMap(), timeout_ms=SIDE_TIMEOUT_MS)
             except ClusterError:
                 return  # the next report starts another attempt
-            if not (isinstance(response, LocalReadResponse) and isinstance(response.outcome, CurrentShardMap)):
+            if not isinstance(outcome, CurrentShardMap):
                 return
-            self.adopt(response.outcome.shard_map)
+            self.adopt(outcome.shard_map)
 
     # --- operations ---------------------------------------------------------------------------------------------------
 
     def submit_to(
         self, shard: int, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Awaitable[Reply[OutcomeT | Refused]]:
-        """Submit an operation to one shard, whatever its names. See `ClusterClient.submit`."""
-        return ClusterClient.submit(self.client_of(shard), operation, block, timeout_ms=timeout_ms)
+        """Submit an operation to one shard, whatever its names. See `ShardClient.submit`."""
+        return self.client_of(shard).submit(operation, block, timeout_ms=timeout_ms)
 
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
-        """Submit an operation to the shard of its names, or to shard 0 if it has none. See `ClusterClient.submit`."""
+        """Submit an operation to the shard of its names, or to shard 0 if it has none. See `ShardClient.submit`."""
         began_s, version = time.monotonic(), self.layout.shard_map.version
         if type(operation) is ResumeCluster:
             return await resume_all(self, timeout_ms)
         if self.data_shards:
             reply = await self._route(operation, block, timeout_ms)
         else:
-            reply = await ClusterClient.submit(self, operation, block, timeout_ms=timeout_ms)
+            reply = await self.shard_0.submit(operation, block, timeout_ms=timeout_ms)
         if type(reply.outcome) is Refused and reply.outcome.code == MOVED:
             return await self._reroute(operation, block, timeout_ms, began_s, version)
         return reply
+
+    def release_messages(self, receive: Receive, outcome: Outcome) -> None:
+        """Release messages that did not reach their consumer, in any shard. See `ShardClient.release_messages`."""
+        self.shard_0.release_messages(receive, outcome)
 
     async def _reroute(
         self, operation: Operation, block: bytes, timeout_ms: int, began_s: float, version: int
@@ -250,7 +268,7 @@ class ShardRouter(ClusterClient):
         shard = self.routes.shard_of(names[0])
         if len(names) > 1 and any(self.routes.shard_of(name) != shard for name in names):
             return self._refuse_different_shards(names, timeout_ms)
-        self._raise_if_removed()
+        self.shard_0.raise_if_removed()
         return self.data_shards[shard].submit(operation, block, timeout_ms=timeout_ms)
 
     async def _refuse_different_shards(self, names: Sequence[str], timeout_ms: int) -> Reply[Any]:
@@ -323,8 +341,8 @@ class ShardRouter(ClusterClient):
             await self.wait_for_map(version, RETRY_S[0])
 
     def read_local_in(self, shard: int, query: Operation, *, timeout_ms: int) -> Awaitable[LocalReadResponse[Any]]:
-        """Answer a query from one shard, whatever its names. See `ClusterClient.read_local`."""
-        return ClusterClient.read_local(self.client_of(shard), query, timeout_ms=timeout_ms)
+        """Answer a query from one shard, whatever its names. See `ShardClient.read_local`."""
+        return self.client_of(shard).read_local(query, timeout_ms=timeout_ms)
 
     async def _read_local(self, query: Operation, timeout_ms: int) -> LocalReadResponse[Any]:
         if not (self.data_shards and query.spans_shards):
@@ -359,47 +377,22 @@ class ShardRouter(ClusterClient):
 
     # --- status -------------------------------------------------------------------------------------------------------
 
-    def _read_status(self) -> Status:
-        status = super()._read_status()
-        shards = [*status.shards, *map(self._data_shard_status, sorted(self.data_shards))]
-        return replace(status, shards=shards, shards_changing=self.shard_map.is_busy or self.is_map_outdated or UNSET)
+    def status(self) -> Status:
+        """Return the cluster's status from the latest reports. Does no I/O."""
+        return self._diagnosis.status()
 
-    def _data_shard_status(self, shard: int) -> ShardStatus:
-        client = self.data_shards[shard]
-        replicas = client.replicas_by_node(self.layout.group(shard), settled_replicas(self.shard_map, shard))
-        return replace(client.shard_status(), replicas=replicas)
-
-    def _shard_reports(self) -> ShardReports:
-        return {shard: self.client_of(shard).reports_by_node() for shard in (0, *self.data_shards)}
+    def problems(self) -> list[Finding]:
+        """Return the problems of the cluster, and of the nodes' certificates and seal keys. Does no I/O."""
+        return self._diagnosis.problems()
 
     def outage_of(self, shard: int) -> Outage:
         """Describe the voters of a shard that has no leader."""
-        return find_outage(self._read_status(), shard, self._shard_reports(), self._removed_holders().get(shard, ()))
+        return self._diagnosis.outage_of(shard)
 
-    def _removed_holders(self) -> dict[int, list[str]]:
-        """Return, by shard, the removed nodes that the map still lists. Only a leader's members are current."""
-        if self.leader_report() is None or self.is_map_outdated:
-            return {}
-        members = {each.name for each in self._links.members}
-        holders = {shard: set(map(node_of, settled_replicas(self.shard_map, shard))) for shard in self.data_shards}
-        return {shard: sorted(nodes - members) for shard, nodes in holders.items() if nodes - members}
-
-    def _leader_reports(self) -> dict[int, Report | None]:
-        return {shard: self.client_of(shard).leader_report() for shard in (0, *self.data_shards)}
-
-    def _find_problems(self, status: Status) -> list[Finding]:
-        found = super()._find_problems(status)
-        if self._is_removed:  # the members refuse this node, so every shard looks as if it had no leader
-            return found
-        found += find_shard_problems(status, self.shard_map, self._shard_reports(), self._removed_holders())
-        if self.is_reading_first_map:
-            what, remedy = f"{self._node}: {READING_MAP}", "Do not stop another node meanwhile."
-            found.append(Finding("node-unfit", "warning", what, remedy, node=self._node))
-        return found
-
-    def _find_notes(self, status: Status) -> list[Finding]:
-        notes = [*super()._find_notes(status), *find_change_notes(self.shard_map)]
-        return [*notes, *find_removed_replicas(self._removed_holders().keys())]
+    def publish_self_checks(self, checks: SelfChecks) -> None:
+        """Publish `checks` and this node's certificate problems to all gateways."""
+        notices = [*checks.notices, *self._diagnosis.certificate_notices()]
+        self.shard_0.publish_self_checks(replace(checks, notices=notices))
 
 
 def _is_moved(outcome: Outcome) -> bool:

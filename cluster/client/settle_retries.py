@@ -15,9 +15,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.levels import SETTLE_SPANS_LEVEL
 from trimaran.storage.operations.aws import AwsState, GetAwsState
 from trimaran.storage.operations.settle import Ack, Claim, Settled, SettleOperation
@@ -33,7 +33,7 @@ Submit = Callable[..., Awaitable[Reply[Settled]]]
 class PieceSubmitter:
     """Submits the operations of one request. Only the first counts towards rate quotas."""
 
-    def __init__(self, submit: Submit, client: ClusterClient, whole: SettleOperation) -> None:
+    def __init__(self, submit: Submit, client: ShardRouter, whole: SettleOperation) -> None:
         self._submit, self._client, self._whole = submit, client, whole
         self._is_counted = False
 
@@ -47,7 +47,7 @@ class PieceSubmitter:
 
         No message is settled yet. Raises the errors of `Submit`.
         """
-        is_migrated = self._client.has_old_idempotency_keys
+        is_migrated = self._client.shard_0.has_old_idempotency_keys
         earlier = [self._whole] if is_migrated else at_level_7
         if earlier == current:
             return current

@@ -41,7 +41,7 @@ class Controller:
         router = self._router
         while True:
             shard_map, pause_s = router.shard_map, BUSY_POLL_S
-            if not shard_map.is_busy or not router.is_on_leader:
+            if not shard_map.is_busy or not router.shard_0.is_on_leader:
                 self._runner = self._blocked = None
             else:
                 try:

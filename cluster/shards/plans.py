@@ -122,7 +122,7 @@ async def _node_resources(router: ShardRouter, expected: Set[str], wait_s: float
     """Return the resources of the nodes that respond, and wait up to `wait_s` for the `expected` ones."""
     deadline_s = time.monotonic() + wait_s
     while True:
-        resources = await router.resources(timeout_ms=TIMEOUT_MS)
+        resources = await router.shard_0.resources(timeout_ms=TIMEOUT_MS)
         if resources.keys() >= expected or time.monotonic() >= deadline_s:
             return resources
         await asyncio.sleep(REDIAL_S[0])

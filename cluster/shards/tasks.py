@@ -170,7 +170,7 @@ async def prepare(router: ShardRouter, shard_map: ShardMap, task: Task) -> dict[
     check_task(shard_map, task, layout.nodes)
     if not task.nodes:
         return {}
-    resources = await router.resources(timeout_ms=TIMEOUT_MS)
+    resources = await router.shard_0.resources(timeout_ms=TIMEOUT_MS)
     check_space(task, await shard_bytes(router, task.shard), resources)
     return choose_ports(layout, task, resources)
 

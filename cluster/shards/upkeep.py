@@ -56,13 +56,13 @@ class Upkeep:
             await router.wait_for_map(router.shard_map.version, None)
         while True:
             await asyncio.sleep(UPKEEP_S)
-            if not router.is_on_leader:
+            if not router.shard_0.is_on_leader:
                 self._quotas = QuotaCopier(router.ask_optional, router.recovery_count)
                 continue
             await self._lost_changes.repair()
             change = router.shard_map.change
             if change is None or change.phase == "copying":  # until the cleanup ends, both shards count the same names
-                await self._quotas.copy(list(router.data_shards), router.access_index())
+                await self._quotas.copy(list(router.data_shards), router.shard_0.access_index())
             await all_of(map(self._align, list(router.data_shards)))
             await all_of(map(self._registrations.repair, list(router.data_shards)))
             if change is None and time.monotonic() - self._handover_s >= HANDOVER_S:
@@ -72,7 +72,7 @@ class Upkeep:
         """Give a data shard the level of shard 0, and the addresses of nodes that have moved."""
         router = self._router
         client, addresses = router.data_shards[shard], router.layout.group(shard)
-        report, directory = client.leader_report(), router.leader_report()
+        report, directory = client.leader_report(), router.shard_0.leader_report()
         if report is None or directory is None:
             return
         with suppress(ClusterError):
@@ -94,7 +94,7 @@ class Upkeep:
                     for name, each in client.replica_statuses().items()
                     if each.reachable and each.role == "voter" and each.trouble is None
                 ]
-        if (directory := self._router.leader_report()) is not None:
+        if (directory := self._router.shard_0.leader_report()) is not None:
             leaders[0], candidates[0] = directory.node, []  # this counts too: its node also runs the controller
         if (handover := choose_handover(leaders, candidates)) is not None:
             self._handover_s = time.monotonic()

@@ -18,6 +18,7 @@ from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.cluster.audit import AuditLog, ChangeRecord
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import Merging
@@ -51,13 +52,14 @@ from trimaran.storage.queries.shard import dead_lettered_count, queue_count
 START_MS = 1_700_000_000_000
 
 
-class FakeClient(ShardRouter):
-    """A cluster client that applies operations directly.
+class FakeClient(ShardRouter, ShardClient):
+    """A router that is its own client of shard 0, and applies operations directly.
 
     `fails_with`: the error that operations raise. `asked`: all submitted operations, in order. `now_ms`: cluster time.
     """
 
     has_old_idempotency_keys = False
+    in_flight, release_messages = ShardClient.in_flight, ShardClient.release_messages
 
     def __init__(self) -> None:
         self.store = at_level(MemoryStore())
@@ -81,8 +83,8 @@ class FakeClient(ShardRouter):
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
         self._sent = asyncio.Condition()
         self._session, self.announcer = 1, Announcer()
-        self._submit_release = None
-        self.layout, self.data_shards, self.routes, self._node = Layout(), {}, Routes(()), "n1"
+        self._route_release, self.shard_0 = None, self
+        self.layout, self.data_shards, self.routes, self.node = Layout(), {}, Routes(()), "n1"
 
     def leader_report(self) -> None:
         return None

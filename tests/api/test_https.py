@@ -27,7 +27,7 @@ from trimaran.cli.loadgen import connection as bench_client
 from trimaran.cli.terminal import client as commands
 from trimaran.cli.terminal.ca import tls_context
 from trimaran.cli.terminal.output import CA_VARIABLE
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 PATIENCE_S = 10.0
@@ -142,7 +142,7 @@ async def test_invalid_certificate_files_keep_the_old_certificate_and_are_report
     place: Place, log: list[dict[str, object]]
 ) -> None:
     tls_context = place.tls_context()
-    client = ClusterClient("n1", "unix:/nowhere", None, [place.certificate])
+    client = ShardRouter("n1", "unix:/nowhere", None, [place.certificate])
     async with served(place) as port:
         first = await serial(port, tls_context)
         assert client.status().warnings == []

@@ -19,8 +19,8 @@ from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
 from trimaran.api.console.visit import DIRECTORY
 from trimaran.api.http.request import HttpSettings
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.client.router import ShardRouter
 
 WIRE_BYTES_MAX = 150_000
 """The size budget for a page and its static files: half a second on a poor mobile connection."""
@@ -115,7 +115,7 @@ async def test_pages_fall_back_when_the_leader_does_not_respond() -> None:
 
 
 async def test_overview_opens_without_the_local_replica() -> None:
-    server = HttpServer(ClusterClient("n1", "unix:/nowhere"), HttpSettings())
+    server = HttpServer(ShardRouter("n1", "unix:/nowhere"), HttpSettings())
     port = await server.start("127.0.0.1", 0)
     async with ClientSession(f"http://127.0.0.1:{port}") as http:
         for path, status in (("", 200), ("/queues", 503), ("/queues/jobs", 503)):

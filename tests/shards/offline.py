@@ -66,6 +66,8 @@ class _Connection:
                 return wire.DigestResponse(number, 7, self._name.encode(), 1)
             case wire.ScrubRequest():
                 return wire.ScrubResponse(number, None, 1000 + self._shard)
+            case wire.AuditRequest():
+                return wire.AuditResponse(number, [])
             case wire.ResyncRequest():
                 return wire.ResyncResponse(number)
         report = self._router.client_of(self._shard).reports()[self._name]
@@ -80,10 +82,10 @@ class OfflineRouter(ShardRouter):
 
     def __init__(self) -> None:
         super().__init__("n1", "")
-        self._links._keep_connected = _never_dial
+        self.shard_0.links._keep_connected = _never_dial
         self.states = {shard: FakeClient() for shard in REPLICAS}
         self.requests: list[tuple[str, Any]] = []
-        self._links.start()
+        self.shard_0.links.start()
         self.report_all(0)
         self.adopt(MAP)
         for shard, queue in QUEUES.items():
@@ -93,7 +95,7 @@ class OfflineRouter(ShardRouter):
 
     def _connect(self, shard: int) -> DataShardClient:
         client = super()._connect(shard)
-        client._links._keep_connected = _never_dial
+        client.links._keep_connected = _never_dial
         return client
 
     async def _fetch_map(self) -> None:
@@ -106,7 +108,7 @@ class OfflineRouter(ShardRouter):
     def report(self, name: str, following: int | None = None, **fields: Any) -> None:
         """Let a replica report that it is healthy, except for `fields`. A copy is `following` another shard."""
         shard = shard_of(name) if following is None else following
-        links, leader = self.client_of(shard)._links, REPLICAS[shard][0]
+        links, leader = self.client_of(shard).links, REPLICAS[shard][0]
         members = [wire.MemberReport(each, NODES[node_of(each)], True, 7) for each in REPLICAS[shard]]
         healthy = wire.Report(name, leader, 2, 7, 7, name == leader, True, None, members=members, level=8, level_max=8)
         link = links._links[name]
@@ -118,7 +120,7 @@ class OfflineRouter(ShardRouter):
     def stop(self, *names: str) -> None:
         """Disconnect some replicas."""
         for name in names:
-            links = self.client_of(shard_of(name))._links
+            links = self.client_of(shard_of(name)).links
             link: Link = links._links[name]
             link.connection = link.report = None
             links._choose_leader()
@@ -131,9 +133,6 @@ class OfflineRouter(ShardRouter):
         if self.client_of(shard).leader_report() is None:
             raise ClusterError("not_done", "no leader is known")
         return await self.states[shard].submit(operation, block, timeout_ms=timeout_ms)
-
-    async def append_audit_records(self, records: list, *, timeout_ms: int) -> None:
-        pass
 
 
 @asynccontextmanager

@@ -19,7 +19,7 @@ import trimaran.storage.rules.settle
 from tests.simulation.broken_engines import PARTS, engine_with
 from tests.simulation.disk import CorruptedStore, Disk, DiskStore, SlowCopy
 from tests.simulation.oracle import ObservedReplica
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.leader.dispatcher import Dispatcher
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
@@ -210,10 +210,10 @@ class StallsIndexing(ObservedReplica):
         return now
 
 
-_abandon = ClusterClient._abandon
+_abandon = ShardClient._abandon
 
 
-def _abandon_all_alike(client: ClusterClient, call: Any) -> None:
+def _abandon_all_alike(client: ShardClient, call: Any) -> None:
     call.is_keyed = False
     _abandon(client, call)
 
@@ -253,7 +253,7 @@ BROKEN: dict[str, Variant] = {
         }
     ),
     "accepts-stale-receipts": Variant(patches={trimaran.storage.rules.settle: {"_settle_chunk": _settle_anybodys}}),
-    "releases-keyed-lease": Variant(patches={ClusterClient: {"_abandon": _abandon_all_alike}}),
+    "releases-keyed-lease": Variant(patches={ShardClient: {"_abandon": _abandon_all_alike}}),
     "uses-fastest-clock": Variant(
         patches={
             trimaran.cluster.raft.clock: {"statistics": SimpleNamespace(**{**vars(statistics), "median_low": max})}

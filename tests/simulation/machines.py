@@ -1,6 +1,6 @@
 """Simulated machines that each run the product's shard process and gateway process.
 
-`ShardProcess`, `Replica`, `Engine`, `Peers` and `ClusterClient` are the real classes. Within `World.installed`, the
+`ShardProcess`, `Replica`, `Engine`, `Peers` and `ShardClient` are the real classes. Within `World.installed`, the
 clock, random numbers, the store's disk, sockets and process exit are replaced underneath them.
 """
 
@@ -48,7 +48,7 @@ from tests.simulation.network import Network, Socket
 from tests.simulation.oracle import Oracle
 from tests.simulation.plan import Plan
 from tests.storage.model.filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import NO_QUORUM_S
 from trimaran.cluster.client.merging import Merged
@@ -144,7 +144,7 @@ class Failed(Killed):
         self.error = error
 
 
-class RecordingClient(ClusterClient):
+class RecordingClient(ShardClient):
     """A client that records the ID under which a task's operation was sent. A merged operation has no ID of its own."""
 
     def __init__(self, node: str, own: str, oracle: Oracle) -> None:
@@ -461,7 +461,7 @@ class World:
         trimaran.cluster.runtime.process.exit_on_unhandled_error(asyncio.get_running_loop())
         name = machine.name
         client = RecordingClient(name, f"unix:/simulated/{name}/socket", self.oracle)
-        await client.start()
+        client.start()
         machine.client = client
 
     def _ended(self, process: Process, cause: BaseException) -> None:

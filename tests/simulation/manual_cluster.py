@@ -47,7 +47,7 @@ class ManualCluster(Run):
         """Return the not-ready reason that this node's replica has reported to its gateway, if any."""
         client = self.world.machines[name].client
         assert client is not None
-        report = client._links.own.report
+        report = client.links.own.report
         assert report is not None
         return report.trouble or ""
 

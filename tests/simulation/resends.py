@@ -46,7 +46,7 @@ def _hand_over(world: World, heir: str, seen_by: Machine, then: Callable[[], obj
         leader.shard.dispatch(leader.replica.engine.transfer, heir)
 
     def is_seen() -> bool:
-        known = None if seen_by.client is None else seen_by.client._links.leader
+        known = None if seen_by.client is None else seen_by.client.links.leader
         return known is not None and known.name == heir
 
     when(world, is_seen, then, 2.0)

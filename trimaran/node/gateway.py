@@ -20,7 +20,6 @@ from trimaran.api.input.addresses import Address
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import track_start_times
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
@@ -119,7 +118,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     _log.info("gateway stopped")
 
 
-async def _stop_at_access_key(client: ClusterClient, config: Config) -> None:
+async def _stop_at_access_key(client: ShardRouter, config: Config) -> None:
     """Exit, which stops the whole node, if a cluster without a seal key turns out to have access keys."""
     await without_seal_key.wait_for_access_key(client, config.request_timeout_ms)
     remedy = "start it with --seal-key, naming the file that the access keys were created with"

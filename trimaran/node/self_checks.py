@@ -13,7 +13,7 @@ from trimaran.api.access.key_cache import KeyCache
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key
 from trimaran.api.access.sealing import SealError, fingerprint, read
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
 from trimaran.node.serve import TLS_FOLDER
@@ -26,7 +26,7 @@ _log = structlog.get_logger()
 class SelfChecker:
     """Runs one node's self-checks periodically."""
 
-    def __init__(self, client: ClusterClient, ring: KeyCache, config: Config, derived_from: bytes) -> None:
+    def __init__(self, client: ShardRouter, ring: KeyCache, config: Config, derived_from: bytes) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
         self._client, self._ring, self._config, self._derived_from = client, ring, config, derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
@@ -44,7 +44,7 @@ class SelfChecker:
         client, keys = self._client, (await self._ring.current(local=True)).keys.values()
         derives = bool(self._derived_from)
         seal = self._ring.seal_file
-        checks = check_seal_key(seal, keys, client.status(), client.self_checks(), derives_certificates=derives)
+        checks = check_seal_key(seal, keys, client.status(), client.shard_0.self_checks(), derives_certificates=derives)
         if checks.trouble != self._trouble:
             self._trouble = checks.trouble
             if checks.trouble is None:

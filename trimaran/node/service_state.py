@@ -43,7 +43,7 @@ class ServiceState:
     def _awaits_data(self, status: Status) -> bool:
         """Whether the node lacks data, and starting more nodes is not the way to get it."""
         router, leader = self._router, status.shards[0].leader
-        own = router.reports().get(status.node)
+        own = router.shard_0.reports().get(status.node)
         if own is not None and own.store_state not in (None, "intact") and not own.is_removed:
             if leader is not None:
                 return leader != status.node

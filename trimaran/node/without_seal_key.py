@@ -12,8 +12,8 @@ import asyncio
 from contextlib import suppress
 
 from trimaran.api.input.addresses import Address
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.node.config import Config
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 
@@ -30,11 +30,11 @@ def is_allowed(config: Config) -> bool:
     return config.tls_insecure or all(Address.parse(address).is_loopback for address in addresses)
 
 
-async def wait_for_access_key(client: ClusterClient, timeout_ms: int) -> None:
+async def wait_for_access_key(client: ShardRouter, timeout_ms: int) -> None:
     """Return as soon as this node's replica holds an access key."""
     checked_index = None
     while True:
-        if checked_index is None or client.access_index() != checked_index:
+        if checked_index is None or client.shard_0.access_index() != checked_index:
             with suppress(ClusterError):
                 outcome = (await client.read_local(ListAccessKeys(), timeout_ms=timeout_ms)).outcome
                 if isinstance(outcome, AccessKeyList):

@@ -13,6 +13,7 @@ import msgspec
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.cluster.audit import AuditLog
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.key_usage import KeyUsage
@@ -50,8 +51,8 @@ RENEWED_LEASE_MS = 30_000
 """The time that is left of a renewed lease after the clock has been advanced."""
 
 
-class _Shard(ShardRouter):
-    """A gateway's cluster client with an embedded single-replica shard, which is ticked whenever a timer is due."""
+class _Shard(ShardClient):
+    """A shard client with an embedded single replica, which is ticked whenever a timer is due."""
 
     def __init__(self) -> None:
         super().__init__(NAME, "")
@@ -75,15 +76,15 @@ class _Shard(ShardRouter):
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 
-    async def start(self) -> None:
+    def start(self) -> None:
         """Advance the clock until the replica has become the leader."""
         while not self._replica.report().serving:
             self._clock_offset_s += 0.01
             self._tick()
-        own = self._links.own
+        own = self.links.own
         own.connection = cast(Connection, self)
-        self._links.leader = Leader(NAME, self._replica.report().term, own.connection)
-        self._links.note_quorum(has_quorum=True)
+        self.links.leader = Leader(NAME, self._replica.report().term, own.connection)
+        self.links.note_quorum(has_quorum=True)
 
     async def close(self) -> None:
         """Stop the shard, discarding its data."""
@@ -173,9 +174,9 @@ class _Shard(ShardRouter):
 
     def _tick(self) -> None:
         self._replica.tick()
-        own, members = self._links.own, self._replica.members()
+        own, members = self.links.own, self._replica.members()
         own.report, own.heard_s = msgspec.structs.replace(self._replica.report(), members=members), time.monotonic()
-        self._links.members, self._links.cluster = members, own.report.cluster
+        self.links.members, self.links.cluster = members, own.report.cluster
         self._wake_in(self._replica.next_wakeup() - self._now_s())
 
     def _wake_in(self, delay_s: float) -> None:
@@ -186,16 +187,27 @@ class _Shard(ShardRouter):
         self._timer = asyncio.get_running_loop().call_later(max(0.0, delay_s), self._tick)
 
 
+class _Router(ShardRouter):
+    """A router whose only shard is the embedded one."""
+
+    def __init__(self, shard: _Shard) -> None:
+        self._shard = shard
+        super().__init__(NAME, "")
+
+    def _connect_shard_0(self) -> ShardClient:
+        return self._shard
+
+
 class Node:
     """The shard, and an HTTP server for it on a free loopback port."""
 
     def __init__(self) -> None:
         self.shard = _Shard()
-        self._server = HttpServer(self.shard, HttpSettings())
+        self._server = HttpServer(_Router(self.shard), HttpSettings())
 
     async def start(self) -> str:
         """Start serving, and return the URL."""
-        await self.shard.start()
+        self.shard.start()
         return f"http://127.0.0.1:{await self._server.start('127.0.0.1', 0)}"
 
     async def stop(self) -> None:

@@ -20,8 +20,8 @@ from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER
 from trimaran.api.native.submit import authorize_local_read
 from trimaran.api.openapi.route import Route
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.rights import Right
 
@@ -65,11 +65,11 @@ class Cache:
         self._patterns, self._text, self._read_s = patterns, text, time.monotonic()
 
 
-async def report_periodically(client: ClusterClient, meter: Meter) -> None:
+async def report_periodically(client: ShardRouter, meter: Meter) -> None:
     """Report this gateway's metrics to the replica periodically, so that a scrape of another gateway includes them."""
     while True:
         with suppress(ClusterError):
-            await client.metrics(meter.name, meter.read(client.in_flight), timeout_ms=TIMEOUT_MS)
+            await client.shard_0.metrics(meter.name, meter.read(client.in_flight), timeout_ms=TIMEOUT_MS)
         await asyncio.sleep(REPORT_INTERVAL_S)
 
 

@@ -20,7 +20,7 @@ from trimaran.api.http.meter import METER
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.native.submit import router_of
 from trimaran.api.overview.problems import Problems, find_problems, without_queues
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.missing_data import find_missing_data
 from trimaran.cluster.client.router import RETRY_S, ShardRouter
@@ -88,7 +88,7 @@ async def read_scrape(request: web.Request) -> Scrape:
     own, first = meter.read(router.in_flight), ReplicaScrape(0)
     gateways = {meter.name: own}
     try:
-        reported = await router.metrics(meter.name, own, timeout_ms=timeout_ms)
+        reported = await router.shard_0.metrics(meter.name, own, timeout_ms=timeout_ms)
         first.metrics, gateways = reported.shard, reported.gateways | gateways
         problems = await find_problems(request)
     except ClusterError as error:
@@ -133,7 +133,7 @@ def _is_founding(router: ShardRouter, replicas: list[ReplicaScrape]) -> bool:
     return any(reports[name].sealed is not None for name in router.own_replicas().keys() & reports.keys())
 
 
-async def _read_data_replica(name: str, client: ClusterClient, timeout_ms: int) -> ReplicaScrape:
+async def _read_data_replica(name: str, client: ShardClient, timeout_ms: int) -> ReplicaScrape:
     replica = ReplicaScrape(shard_of(name), is_copy=shard_of(name) != client.shard)
     with suppress(ClusterError):
         replica.metrics = await client.replica_metrics(name, timeout_ms=timeout_ms)

@@ -1,4 +1,4 @@
-"""Fake shards for testing `ClusterClient`: one with scripted responses, and one that applies the real rules."""
+"""Fake shards for testing `ShardClient`: one with scripted responses, and one that applies the real rules."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from tests.storage.harness import at_level
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
@@ -146,11 +146,11 @@ class RulesShard(FakeShard):
         connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(encoded), len(block)), encoded, block)
 
 
-async def connected(path: Path) -> ClusterClient:
+async def connected(path: Path) -> ShardClient:
     """Return a client that is connected to the shard at `path` and has seen that it is the leader."""
-    client = ClusterClient("n1", f"unix:{path}")
-    await client.start()
+    client = ShardClient("n1", f"unix:{path}")
+    client.start()
     async with asyncio.timeout(30):
-        while client.status().shards[0].leader is None:  # noqa: ASYNC110
+        while client.links.leader is None:  # noqa: ASYNC110
             await asyncio.sleep(0)
     return client

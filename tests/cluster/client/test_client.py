@@ -1,4 +1,4 @@
-"""`ClusterClient` against a fake shard that loses connections and leadership on demand."""
+"""`ShardClient` against a fake shard that loses connections and leadership on demand."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from tests.cluster.client.fake_shard import FakeShard, connected
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.leader.clock_wait import clock_refusal
 from trimaran.cluster.network.connection import Connection
@@ -36,20 +36,20 @@ async def shard(tmp_path: Path) -> AsyncIterator[FakeShard]:
 
 
 @pytest.fixture
-async def client(shard: FakeShard, tmp_path: Path) -> AsyncIterator[ClusterClient]:
+async def client(shard: FakeShard, tmp_path: Path) -> AsyncIterator[ShardClient]:
     """A connected client, so that any request that times out has at least been sent."""
     client = await connected(tmp_path / "s")
     yield client
     await client.close()
 
 
-async def test_operation_gets_its_outcome(shard: FakeShard, client: ClusterClient) -> None:
+async def test_operation_gets_its_outcome(shard: FakeShard, client: ShardClient) -> None:
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
 
 
 @pytest.mark.parametrize("fault", ["lose", "elect"])
 async def test_unanswered_operation_is_resent_with_the_same_id(
-    shard: FakeShard, client: ClusterClient, fault: str
+    shard: FakeShard, client: ShardClient, fault: str
 ) -> None:
     shard.on_operation = getattr(shard, fault)
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
@@ -58,11 +58,11 @@ async def test_unanswered_operation_is_resent_with_the_same_id(
 
 
 async def test_waiting_request_fails_when_the_majority_is_lost(
-    shard: FakeShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
+    shard: FakeShard, client: ShardClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
-    client._links._tasks.pop("").cancel()  # it began without a majority, and may not have seen one yet
-    client._links._tasks[""] = asyncio.create_task(client._links._watch())
+    client.links._tasks.pop("").cancel()  # it began without a majority, and may not have seen one yet
+    client.links._tasks[""] = asyncio.create_task(client.links._watch())
     alone = msgspec.msgpack.encode(Report("n1", None, 1, 1, 1, False, False, "no leader is known"))
     shard.on_operation = lambda connection, item: connection.send(REPORT, alone)
     with pytest.raises(ClusterError, match=NO_MAJORITY):
@@ -87,10 +87,10 @@ async def test_isolated_follower_does_not_wait_for_a_silent_leader(
     monkeypatch.setattr(own, "report", report)
     shard.on_operation = lambda connection, item: report(gateways[0], has_quorum=False)
     await own.start(tmp_path / "own")
-    client = ClusterClient("n2", f"unix:{tmp_path / 'own'}")
-    await client.start()
+    client = ShardClient("n2", f"unix:{tmp_path / 'own'}")
+    client.start()
     try:
-        while client._links.leader is None:  # noqa: ASYNC110
+        while client.links.leader is None:  # noqa: ASYNC110
             await asyncio.sleep(0)
         with pytest.raises(ClusterError, match=NO_MAJORITY):
             await client.submit(PurgeQueue("q"), timeout_ms=2000)
@@ -100,7 +100,7 @@ async def test_isolated_follower_does_not_wait_for_a_silent_leader(
 
 
 async def test_silent_connection_is_redialled(
-    shard: FakeShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
+    shard: FakeShard, client: ShardClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A machine that loses power does not close its connections, and does not know them after a reboot."""
     monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 0.1)
@@ -113,7 +113,7 @@ async def test_silent_connection_is_redialled(
     assert len(shard.seen) == 2
 
 
-async def test_timeout_after_sending_has_an_unknown_outcome(shard: FakeShard, client: ClusterClient) -> None:
+async def test_timeout_after_sending_has_an_unknown_outcome(shard: FakeShard, client: ShardClient) -> None:
     shard.on_operation = lambda connection, item: None
     with pytest.raises(ClusterError) as raised:
         await client.submit(PurgeQueue("q"), timeout_ms=50)
@@ -121,8 +121,8 @@ async def test_timeout_after_sending_has_an_unknown_outcome(shard: FakeShard, cl
 
 
 async def test_timeout_before_sending_is_not_done(tmp_path: Path) -> None:
-    client = ClusterClient("n1", f"unix:{tmp_path / 'nobody'}")
-    await client.start()
+    client = ShardClient("n1", f"unix:{tmp_path / 'nobody'}")
+    client.start()
     with pytest.raises(ClusterError) as raised:
         await client.submit(PurgeQueue("q"), timeout_ms=50)
     assert raised.value.outcome == "not_done"
@@ -131,7 +131,7 @@ async def test_timeout_before_sending_is_not_done(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_keyed", [False, True])
 async def test_late_lease_is_released_unless_it_has_an_idempotency_key(
-    is_keyed: bool, shard: FakeShard, client: ClusterClient
+    is_keyed: bool, shard: FakeShard, client: ShardClient
 ) -> None:
     receive, requested = Receive("q", 1, 1000, 7), list[tuple[Connection, Item]]()
     shard.on_operation = lambda connection, item: requested.append((connection, item))
@@ -175,7 +175,7 @@ async def test_late_lease_of_a_first_copy_is_released_after_a_clock_refusal_of_t
     assert await asyncio.wait_for(released, 10) == [Claim(7, 4, 1)]
 
 
-async def test_lease_is_released_if_the_consumer_leaves_as_it_arrives(shard: FakeShard, client: ClusterClient) -> None:
+async def test_lease_is_released_if_the_consumer_leaves_as_it_arrives(shard: FakeShard, client: ShardClient) -> None:
     settled = list[Operation]()
     leased = encode_outcome(Received(7, 1, [Delivery(4, 1, 1, 0)]))
 
@@ -196,7 +196,7 @@ async def test_lease_is_released_if_the_consumer_leaves_as_it_arrives(shard: Fak
     assert isinstance(settled[1], Nack)
 
 
-async def test_local_read_goes_to_the_own_replica(shard: FakeShard, client: ClusterClient) -> None:
+async def test_local_read_goes_to_the_own_replica(shard: FakeShard, client: ShardClient) -> None:
     await client.submit(PurgeQueue("q"), timeout_ms=5000)  # this waits until it is connected
     expected = await client.read_local(GetQueue("q"), timeout_ms=5000)
     assert (expected.outcome, expected.block, expected.applied_index, expected.staleness_ms) == (Done(), b"x", 7, None)
@@ -204,7 +204,7 @@ async def test_local_read_goes_to_the_own_replica(shard: FakeShard, client: Clus
 
 
 async def test_control_request_fails_immediately_when_the_replica_disconnects(
-    shard: FakeShard, client: ClusterClient
+    shard: FakeShard, client: ShardClient
 ) -> None:
     await client.submit(PurgeQueue("q"), timeout_ms=5000)
     shard.on_control_request = lambda connection, question: connection.close()

@@ -1,4 +1,4 @@
-"""`ClusterClient` discovers the members from reports, and requests membership changes."""
+"""`ShardRouter` discovers the members from reports, and requests membership changes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
@@ -124,15 +124,15 @@ async def members(tmp_path: Path) -> AsyncIterator[list[Member]]:
 
 
 @pytest.fixture
-async def client(members: list[Member]) -> AsyncIterator[ClusterClient]:
-    client = ClusterClient("n1", members[0].address)
+async def client(members: list[Member]) -> AsyncIterator[ShardRouter]:
+    client = ShardRouter("n1", members[0].address)
     await client.start()
     await members[0].until(lambda: members[0].gateways)
     yield client
     await client.close()
 
 
-async def test_members_are_discovered_from_the_local_replica(members: list[Member], client: ClusterClient) -> None:
+async def test_members_are_discovered_from_the_local_replica(members: list[Member], client: ShardRouter) -> None:
     one, two, three, _ = members
     one.say(one, two)
     await two.until(lambda: two.gateways)
@@ -144,7 +144,7 @@ async def test_members_are_discovered_from_the_local_replica(members: list[Membe
     assert [node.name for node in client.status().nodes] == ["n1", "n3"]
 
 
-async def test_members_reported_by_the_leader_take_precedence(members: list[Member], client: ClusterClient) -> None:
+async def test_members_reported_by_the_leader_take_precedence(members: list[Member], client: ShardRouter) -> None:
     one, two, three, four = members
     one.say(one, two)
     await two.until(lambda: two.gateways)
@@ -153,17 +153,17 @@ async def test_members_reported_by_the_leader_take_precedence(members: list[Memb
     assert [(node.name, node.role) for node in client.status().nodes][-2:] == [("n3", "voter"), ("n4", "learner")]
     one.say(one, two)
     two.say(one, two, three, four, leads=3)
-    await client.change_members("remove", "x", timeout_ms=5000)
+    await client.shard_0.change_members("remove", "x", timeout_ms=5000)
     assert four.gateways, "what a replica that lags says changes nothing"
 
 
-async def test_membership_change_is_resent_to_the_next_leader(members: list[Member], client: ClusterClient) -> None:
+async def test_membership_change_is_resent_to_the_next_leader(members: list[Member], client: ShardRouter) -> None:
     one, two, three, _ = members
     one.say(one, two, three)
     await three.until(lambda: three.gateways)
     two.answers = False
     two.say(leads=3)
-    change = asyncio.ensure_future(client.change_members("add", "n9", "nine:1", timeout_ms=10_000))
+    change = asyncio.ensure_future(client.shard_0.change_members("add", "n9", "nine:1", timeout_ms=10_000))
     await two.until(lambda: two.asked)
     three.say(leads=4)
     await change
@@ -171,36 +171,36 @@ async def test_membership_change_is_resent_to_the_next_leader(members: list[Memb
     assert (requested.verb, requested.name, requested.address) == ("add", "n9", "nine:1")
 
 
-async def test_refused_membership_change_raises(members: list[Member], client: ClusterClient) -> None:
+async def test_refused_membership_change_raises(members: list[Member], client: ShardRouter) -> None:
     one = members[0]
     one.response = MemberChangeResponse(0, "last_voter", "n1 is the only voter")
     one.say(one, leads=1)
     with pytest.raises(ChangeRefusedError, match="the only voter") as refused:
-        await client.change_members("remove", "n1", timeout_ms=5000)
+        await client.shard_0.change_members("remove", "n1", timeout_ms=5000)
     assert refused.value.code == "last_voter"
 
 
 @pytest.mark.parametrize("outcome", ["unknown", "not_done"])
 async def test_membership_change_timeout_reports_its_outcome(
-    members: list[Member], client: ClusterClient, outcome: str
+    members: list[Member], client: ShardRouter, outcome: str
 ) -> None:
     one = members[0]
     one.answers = False
     one.say(one, leads=1 if outcome == "unknown" else 0)
     with pytest.raises(ClusterError) as raised:
-        await client.change_members("remove", "n2", timeout_ms=200)
+        await client.shard_0.change_members("remove", "n2", timeout_ms=200)
     assert raised.value.outcome == outcome
 
 
-async def test_removed_node_refuses_all_requests(members: list[Member], client: ClusterClient) -> None:
+async def test_removed_node_refuses_all_requests(members: list[Member], client: ShardRouter) -> None:
     one = members[0]
     one.say(one, leads=1)
-    await client.change_members("remove", "n2", timeout_ms=5000)
+    await client.shard_0.change_members("remove", "n2", timeout_ms=5000)
     one.say(is_removed=True)
 
     async def refused() -> None:
         while True:
-            await client.change_members("remove", "n2", timeout_ms=5000)
+            await client.shard_0.change_members("remove", "n2", timeout_ms=5000)
 
     with pytest.raises(ClusterError, match="n1 was removed from the cluster"):
         await refused()
@@ -211,7 +211,7 @@ async def test_removed_node_refuses_all_requests(members: list[Member], client: 
 
 @pytest.mark.parametrize("kind", [REFUSED, REMOVED])
 async def test_rejected_gateway_reports_the_reason_and_backs_off(
-    members: list[Member], client: ClusterClient, kind: int
+    members: list[Member], client: ShardRouter, kind: int
 ) -> None:
     """An ordinary disconnect is redialled immediately. Twenty rejected handshakes a second would burden the members."""
     one, two, *_ = members
@@ -227,7 +227,7 @@ async def test_rejected_gateway_reports_the_reason_and_backs_off(
 
 @pytest.mark.parametrize(("store_state", "is_empty"), [("intact", False), ("partial", False), ("new", True)])
 async def test_node_with_data_of_another_cluster_is_not_called_empty(
-    members: list[Member], client: ClusterClient, store_state: str, is_empty: bool
+    members: list[Member], client: ShardRouter, store_state: str, is_empty: bool
 ) -> None:
     one, two, *_ = members
     other_cluster = LocalView("n2", 0, False, Membership("other", {"n1": "one:1", "n2": "two:1"}), (), ())
@@ -239,9 +239,7 @@ async def test_node_with_data_of_another_cluster_is_not_called_empty(
     assert ("n1 is empty" in remedy, "n1 and n2 belong to different clusters" in remedy) == (is_empty, not is_empty)
 
 
-async def test_gateway_reports_a_peer_that_closes_before_its_hello(
-    members: list[Member], client: ClusterClient
-) -> None:
+async def test_gateway_reports_a_peer_that_closes_before_its_hello(members: list[Member], client: ShardRouter) -> None:
     """With TLS 1.3, this is all that a node sees of a peer that rejects its certificate."""
     one, two, *_ = members
     two.hangs_up = True

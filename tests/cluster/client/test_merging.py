@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.client.fake_shard import RulesShard, connected
-from trimaran.cluster.client.client import ClusterClient, _Call
+from trimaran.cluster.client.client import ShardClient, _Call
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import (
     IN_FLIGHT_MAX,
@@ -42,7 +42,7 @@ async def shard(tmp_path: Path) -> AsyncIterator[RulesShard]:
 
 
 @pytest.fixture
-async def client(shard: RulesShard, tmp_path: Path) -> AsyncIterator[ClusterClient]:
+async def client(shard: RulesShard, tmp_path: Path) -> AsyncIterator[ShardClient]:
     client = await connected(tmp_path / "s")
     await client.submit(PutQueue("q", QueueSettings()), timeout_ms=5000)
     shard.asked.clear()
@@ -56,16 +56,16 @@ async def until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0)
 
 
-def send(client: ClusterClient, *bodies: bytes, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
+def send(client: ShardClient, *bodies: bytes, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
     block = encode_block([(body, b"") for body in bodies])
     return asyncio.create_task(client.submit(Send("q", len(bodies)), block, timeout_ms=timeout_ms))
 
 
-def ask(client: ClusterClient, operation: Operation, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
+def ask(client: ShardClient, operation: Operation, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
     return asyncio.create_task(client.submit(operation, timeout_ms=timeout_ms))
 
 
-async def fill(shard: RulesShard, client: ClusterClient) -> list[asyncio.Task[Reply]]:
+async def fill(shard: RulesShard, client: ShardClient) -> list[asyncio.Task[Reply]]:
     """Put the maximum number of sends in flight, so that further ones wait and are merged."""
     shard.is_holding = True
     sends = []
@@ -79,7 +79,7 @@ async def outcomes(tasks: list[asyncio.Task[Reply]]) -> list[Outcome]:
     return [reply.outcome for reply in await asyncio.gather(*tasks)]
 
 
-async def received(client: ClusterClient, count: int) -> dict[int, bytes]:
+async def received(client: ShardClient, count: int) -> dict[int, bytes]:
     """Return the body of each message by its id."""
     reply = await client.submit(Receive("q", count, 0, 99), timeout_ms=5000)
     assert isinstance(reply.outcome, Received)
@@ -88,7 +88,7 @@ async def received(client: ClusterClient, count: int) -> dict[int, bytes]:
     return dict(zip(ids, bodies, strict=True))
 
 
-async def test_merged_sends_each_get_their_own_ids(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_sends_each_get_their_own_ids(shard: RulesShard, client: ShardClient) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b", b"c"), send(client, b"d")]
     await until(lambda: client.in_flight == len(first) + len(sent))
@@ -101,7 +101,7 @@ async def test_merged_sends_each_get_their_own_ids(shard: RulesShard, client: Cl
     assert [bodies[number] for number in range(3, 7)] == [b"a", b"b", b"c", b"d"]
 
 
-async def test_refusal_of_one_merged_send_does_not_affect_the_others(shard: RulesShard, client: ClusterClient) -> None:
+async def test_refusal_of_one_merged_send_does_not_affect_the_others(shard: RulesShard, client: ShardClient) -> None:
     await client.submit(PutQueue("q", QueueSettings(body_bytes_max=10)), timeout_ms=5000)
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b" * 11), send(client, b"c", b"d" * 11), send(client, b"e")]
@@ -119,7 +119,7 @@ async def test_refusal_of_one_merged_send_does_not_affect_the_others(shard: Rule
 
 @pytest.mark.parametrize("was_done", [True, False])
 async def test_merged_operation_takes_effect_once_across_a_failover(
-    shard: RulesShard, client: ClusterClient, was_done: bool
+    shard: RulesShard, client: ShardClient, was_done: bool
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"%d" % number) for number in range(5)]
@@ -141,9 +141,7 @@ async def test_merged_operation_takes_effect_once_across_a_failover(
     assert len(await received(client, 100)) == len(first) + len(sent)
 
 
-async def test_cancelled_request_is_not_sent_and_does_not_block_others(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_cancelled_request_is_not_sent_and_does_not_block_others(shard: RulesShard, client: ShardClient) -> None:
     first = await fill(shard, client)
     early, late, other = sent = [send(client, b"early"), send(client, b"late"), send(client, b"other")]
     await until(lambda: client.in_flight == len(first) + len(sent))
@@ -160,7 +158,7 @@ async def test_cancelled_request_is_not_sent_and_does_not_block_others(
 
 
 async def test_timeout_reports_the_outcome_and_later_requests_are_served(
-    shard: RulesShard, client: ClusterClient
+    shard: RulesShard, client: ShardClient
 ) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never", timeout_ms=20)
@@ -181,7 +179,7 @@ async def test_timeout_reports_the_outcome_and_later_requests_are_served(
     assert b"never" not in (await received(client, 100)).values()
 
 
-async def test_unsent_requests_are_not_done_when_the_majority_is_lost(shard: RulesShard, client: ClusterClient) -> None:
+async def test_unsent_requests_are_not_done_when_the_majority_is_lost(shard: RulesShard, client: ShardClient) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never")
     await until(lambda: client.in_flight == len(first) + 1)
@@ -194,7 +192,7 @@ async def test_unsent_requests_are_not_done_when_the_majority_is_lost(shard: Rul
     assert isinstance((await send(client, b"last")).outcome, Sent)
 
 
-async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, client: ShardClient) -> None:
     settings = QueueSettings(dedup_by="content", dedup_window_ms=60_000)
     await client.submit(PutQueue("q", settings), timeout_ms=5000)
     first = await fill(shard, client)
@@ -210,7 +208,7 @@ async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, cli
     await asyncio.gather(*first)
 
 
-async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, client: ShardClient) -> None:
     await send(client, *[b"%d" % number for number in range(8)])
     assert len(await received(client, 8)) == 8
     shard.is_holding = True
@@ -238,9 +236,7 @@ ALONE = {
 
 
 @pytest.mark.parametrize("kind", ALONE)
-async def test_unmergeable_request_is_sent_alone_immediately(
-    shard: RulesShard, client: ClusterClient, kind: str
-) -> None:
+async def test_unmergeable_request_is_sent_alone_immediately(shard: RulesShard, client: ShardClient, kind: str) -> None:
     operation, block = ALONE[kind]
     first = await fill(shard, client)
     alone = asyncio.create_task(client.submit(operation, block, timeout_ms=5000))
@@ -250,7 +246,7 @@ async def test_unmergeable_request_is_sent_alone_immediately(
     await asyncio.gather(alone, *first)
 
 
-async def test_ack_with_notes_keeps_them_next_to_merged_acks(shard: RulesShard, client: ClusterClient) -> None:
+async def test_ack_with_notes_keeps_them_next_to_merged_acks(shard: RulesShard, client: ShardClient) -> None:
     shard.is_holding = True
     requested = [Ack("q", [Claim(1, each, 1)], notes={each: f"result {each}"}) for each in range(1, 6)]
     acks = [ask(client, each) for each in requested]
@@ -262,7 +258,7 @@ async def test_ack_with_notes_keeps_them_next_to_merged_acks(shard: RulesShard, 
 
 @pytest.mark.parametrize(("requests", "size"), [(3 * MERGED_MESSAGES_MAX, 10), (60, REQUEST_BYTES_MAX - 100)])
 async def test_merged_operation_is_bounded_and_keeps_arrival_order(
-    shard: RulesShard, client: ClusterClient, requests: int, size: int
+    shard: RulesShard, client: ShardClient, requests: int, size: int
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"x" * size) for _ in range(requests)]
@@ -277,7 +273,7 @@ async def test_merged_operation_is_bounded_and_keeps_arrival_order(
     await asyncio.gather(*first)
 
 
-async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: RulesShard, client: ClusterClient) -> None:
+async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: RulesShard, client: ShardClient) -> None:
     for number in range(20):
         assert (await client.submit(Ack(f"none-{number}", [Claim(1, 1, 1)]), timeout_ms=5000)).outcome == Refused(
             QUEUE_NOT_FOUND
@@ -297,7 +293,7 @@ async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: Rule
 # --- receives ---------------------------------------------------------------------------------------------------------
 
 
-async def backlog(client: ClusterClient, count: int) -> None:
+async def backlog(client: ShardClient, count: int) -> None:
     """Create a backlog, and let the client learn of it."""
     await client.submit(
         Send("q", count), encode_block([(b"%d" % number, b"") for number in range(count)]), timeout_ms=5000
@@ -305,7 +301,7 @@ async def backlog(client: ClusterClient, count: int) -> None:
     assert (await client.submit(Receive("q", 1, 0, 1), timeout_ms=5000)).outcome != Received(1, 0, [])
 
 
-async def fill_receives(shard: RulesShard, client: ClusterClient) -> list[asyncio.Task[Reply]]:
+async def fill_receives(shard: RulesShard, client: ShardClient) -> list[asyncio.Task[Reply]]:
     """Put the maximum number of receives in flight."""
     shard.is_holding, first = True, []
     for number in range(IN_FLIGHT_MAX):
@@ -322,9 +318,7 @@ def expected(reply: Reply) -> tuple[int, int, bytes]:
     return reply.outcome.token, delivery.message_id, bytes(message.body)
 
 
-async def test_receives_from_a_backlog_are_merged_with_separate_tokens(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_receives_from_a_backlog_are_merged_with_separate_tokens(shard: RulesShard, client: ShardClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
@@ -339,7 +333,7 @@ async def test_receives_from_a_backlog_are_merged_with_separate_tokens(
     assert stale.outcome == Settled([5], [1, 0]), "no receipt is good for a neighbour's message"
 
 
-async def test_merged_receive_that_gets_nothing_waits_alone(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_receive_that_gets_nothing_waits_alone(shard: RulesShard, client: ShardClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 1)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
@@ -355,7 +349,7 @@ async def test_merged_receive_that_gets_nothing_waits_alone(shard: RulesShard, c
 
 @pytest.mark.parametrize("when", ["before the answer", "with the answer"])
 async def test_cancelled_merged_receive_releases_only_its_own_message(
-    shard: RulesShard, client: ClusterClient, when: str
+    shard: RulesShard, client: ShardClient, when: str
 ) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
@@ -380,7 +374,7 @@ async def test_cancelled_merged_receive_releases_only_its_own_message(
     await asyncio.gather(*first)
 
 
-async def test_cancelling_all_merged_receives_releases_all_messages(shard: RulesShard, client: ClusterClient) -> None:
+async def test_cancelling_all_merged_receives_releases_all_messages(shard: RulesShard, client: ShardClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number)) for number in range(3)]
@@ -400,12 +394,12 @@ async def test_cancelling_all_merged_receives_releases_all_messages(shard: Rules
 
 @pytest.mark.parametrize("is_keyed", [False, True])
 async def test_receive_cancelled_as_its_message_arrives_releases_it_unless_keyed(
-    shard: RulesShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch, is_keyed: bool
+    shard: RulesShard, client: ShardClient, monkeypatch: pytest.MonkeyPatch, is_keyed: bool
 ) -> None:
     await send(client, b"a")
     receive = Receive("q", 1, 0, 7)
     task = ask(client, Keyed(bytes(16), bytes(16), receive) if is_keyed else receive)
-    monkeypatch.setattr(client._links, "_on_outcomes", lambda *frame: (task.cancel(), client._on_outcomes(*frame)))
+    monkeypatch.setattr(client.links, "_on_outcomes", lambda *frame: (task.cancel(), client._on_outcomes(*frame)))
     await asyncio.wait([task])
     await asyncio.gather(*client._release_tasks)
     assert await received(client, 9) == ({} if is_keyed else {1: b"a"})
@@ -414,7 +408,7 @@ async def test_receive_cancelled_as_its_message_arrives_releases_it_unless_keyed
 @pytest.mark.parametrize("size", [1, REQUEST_BYTES_MAX + 1], ids=["merged", "alone"])
 @pytest.mark.parametrize("end", ["answered", "cancelled", "timed out"])
 async def test_finished_request_is_freed_without_the_garbage_collector(
-    shard: RulesShard, client: ClusterClient, end: str, size: int
+    shard: RulesShard, client: ShardClient, end: str, size: int
 ) -> None:
     """A request holds its body and a reply its whole frame, but a busy gateway collects cycles only once an hour."""
 
@@ -451,7 +445,7 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
         gc.enable()
 
 
-async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: ShardClient) -> None:
     acks = [Ack("q", [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1)]) for number in range(3 * SPANS_MAX)]
     expected = await outcomes([ask(client, ack) for ack in acks])
     assert expected == [Settled([ack.claims[0].message_id]) for ack in acks]

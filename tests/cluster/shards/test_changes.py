@@ -102,7 +102,7 @@ async def test_progress_tells_why_a_copy_is_failing(router: OfflineRouter) -> No
     assert state() == "copying, 0 %"
     router.report("n4.1.4", snapshot_error="not enough disk space for a snapshot")
     assert state() == "copying, 0 %; last error on n4: not enough disk space for a snapshot"
-    router.client_of(1)._links._links["n4.1.4"] = Link()
+    router.client_of(1).links._links["n4.1.4"] = Link()
     assert state() == "copying, 0 %"
 
 
@@ -124,7 +124,7 @@ def test_map_cannot_outgrow_a_log_entry(steps: list[Step]) -> None:
 def prepare_checks(router: OfflineRouter, monkeypatch: pytest.MonkeyPatch, names: Names, spare: list[int]) -> None:
     """Give every shard `names` and a size of 100 bytes, and the nodes `spare` bytes."""
     found = [ResourcesResponse(0, 100, 0, 0, 0.0, each, list(range(8))) for each in spare]
-    router.resources = returning(dict(zip(NODES, found, strict=True)))
+    router.shard_0.resources = returning(dict(zip(NODES, found, strict=True)))
     monkeypatch.setattr(tasks, "shard_bytes", returning(100))
     monkeypatch.setattr(plans, "read_names", returning(names))
 

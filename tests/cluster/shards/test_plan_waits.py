@@ -26,7 +26,7 @@ async def router(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[OfflineRouter
         nodes = [name for name in NODES if name != "n4" or clock.now_s >= router.connected_s]
         return dict.fromkeys(nodes, SimpleNamespace(spare_bytes=1 << 40, shard_ports=list(range(8))))
 
-    monkeypatch.setattr(router, "resources", resources)
+    monkeypatch.setattr(router.shard_0, "resources", resources)
     monkeypatch.setattr(plans, "time", clock)
     monkeypatch.setattr(plans, "_idle_map", AsyncMock(return_value=MAP))
     monkeypatch.setattr(plans, "measure_families", AsyncMock(return_value=[]))
@@ -36,12 +36,12 @@ async def router(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[OfflineRouter
 
 
 async def test_plan_waits_for_a_node_that_has_not_been_dialled_yet() -> None:
-    router = SimpleNamespace(resources=AsyncMock(side_effect=[{"n1": 1}, {"n1": 1, "n2": 2}]))
+    router = SimpleNamespace(shard_0=SimpleNamespace(resources=AsyncMock(side_effect=[{"n1": 1}, {"n1": 1, "n2": 2}])))
     assert await plans._node_resources(router, {"n1", "n2"}, 60.0) == {"n1": 1, "n2": 2}
 
 
 async def test_plan_goes_on_without_a_node_that_stays_silent() -> None:
-    router = SimpleNamespace(resources=AsyncMock(side_effect=[{"n1": 1}]))
+    router = SimpleNamespace(shard_0=SimpleNamespace(resources=AsyncMock(side_effect=[{"n1": 1}])))
     assert await plans._node_resources(router, {"n1", "n2"}, 0.0) == {"n1": 1}
 
 

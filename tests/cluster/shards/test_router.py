@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from trimaran.cluster.client import router as router_module
-from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.reply import Reply
@@ -34,11 +35,11 @@ SPLIT = replace(tasks.after(ENABLED, [Task("split", 1, 2, ("b*",), NODES)]), ver
 ASSIGNED = replace(tasks.after(SPLIT, [Task("assign", 1, 2, ("a*",))]), version=3)
 
 
-class Unconnected(ClusterClient):
+class Unconnected(ShardClient):
     """The client of a data shard, without connections."""
 
     def __init__(self, shard: int) -> None:
-        self.number = shard
+        self.links = SimpleNamespace(shard=shard)
 
     def follow(self, addresses: object) -> None:
         pass
@@ -46,8 +47,6 @@ class Unconnected(ClusterClient):
 
 class Scripted(ShardRouter):
     """A router whose shards respond with `respond(shard)`. It has its own clock, and shard 0 has the map `stored`."""
-
-    number = 0
 
     def __init__(self) -> None:
         super().__init__("n1", "unix:unused")
@@ -83,10 +82,10 @@ async def router(monkeypatch: pytest.MonkeyPatch) -> Scripted:
     async def submit(client: Unconnected, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         if isinstance(operation, GetShardMap):
             return Reply(CurrentShardMap(router.stored), NO_BLOCK)
-        router.asked.append((client.number, operation))
-        return Reply(router.respond(client.number), NO_BLOCK)
+        router.asked.append((client.shard, operation))
+        return Reply(router.respond(client.shard), NO_BLOCK)
 
-    monkeypatch.setattr(ClusterClient, "submit", submit)
+    monkeypatch.setattr(ShardClient, "submit", submit)
     monkeypatch.setattr(router_module, "time", router)
     return router
 

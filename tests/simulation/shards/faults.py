@@ -10,6 +10,7 @@ from tests.simulation.machines import BrokenError
 from tests.simulation.network import End
 from tests.simulation.shards.plan import NODES, Fault
 from tests.simulation.shards.world import Node, NodeProcess, World
+from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.replica.layout import Layout
@@ -164,8 +165,13 @@ def lag(world: World, victims: Victims, length_s: float) -> None:
 # --- controllers, operators and clients -------------------------------------------------------------------------------
 
 
-class _UsurpingRouter(ShardRouter):
+class _UsurpingClient(ShardClient):
     is_on_leader = True
+
+
+class _UsurpingRouter(ShardRouter):
+    def _connect_shard_0(self) -> ShardClient:
+        return _UsurpingClient(self.node, self._own, self._tls, self._on_report, self.submit)
 
 
 def second_controller(world: World, victims: Victims, length_s: float) -> None:

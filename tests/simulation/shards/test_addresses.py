@@ -28,7 +28,7 @@ async def record(operator: Operator, addresses: dict[str, str]) -> None:
     for node, address in addresses.items():
 
         async def move(router: ShardRouter, node: str = node, address: str = address) -> None:
-            await router.change_members("move", node, address, timeout_ms=TIMEOUT_MS)
+            await router.shard_0.change_members("move", node, address, timeout_ms=TIMEOUT_MS)
 
         await operator.request(move)
     nodes = operator.world.nodes.values()
@@ -58,9 +58,13 @@ def test_shard_whose_majority_has_moved_finds_it_through_the_layout() -> None:
 
     async def move(operator: Operator) -> None:
         addresses = {node: NEW_HOSTS[node] for node in ("n2", "n3")}
-        await operator.request(lambda router: router.change_members("move", "n2", addresses["n2"], timeout_ms=2000))
+        await operator.request(
+            lambda router: router.shard_0.change_members("move", "n2", addresses["n2"], timeout_ms=2000)
+        )
         operator.stop("n2")
-        await operator.request(lambda router: router.change_members("move", "n3", addresses["n3"], timeout_ms=2000))
+        await operator.request(
+            lambda router: router.shard_0.change_members("move", "n3", addresses["n3"], timeout_ms=2000)
+        )
         restart_at(operator, addresses, configured={})
 
     run_procedure(move, "enable")
@@ -97,7 +101,7 @@ def test_node_cannot_be_moved_to_an_address_that_another_has_not_left() -> None:
     async def move(operator: Operator) -> None:
         async def refusal(router: ShardRouter, node: str, holder: str) -> str | None:
             try:
-                await router.change_members("move", node, PEERS[holder], timeout_ms=TIMEOUT_MS)
+                await router.shard_0.change_members("move", node, PEERS[holder], timeout_ms=TIMEOUT_MS)
             except ChangeRefusedError as refused:
                 return refused.code
             return None

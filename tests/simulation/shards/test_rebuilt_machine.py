@@ -31,13 +31,15 @@ def test_rebuilt_machine_gets_the_replica_of_the_removed_node(goal: Goal, ports:
             operator.stop(lost)
             del world.nodes[lost]
             await operator.request(
-                lambda router, lost=lost: router.change_members("remove", lost, timeout_ms=TIMEOUT_MS)
+                lambda router, lost=lost: router.shard_0.change_members("remove", lost, timeout_ms=TIMEOUT_MS)
             )
         peers = {"n1": PEERS["n1"], "n2": PEERS["n2"], "n5": PEERS["n3"]}
         node = world.nodes["n5"] = Node("n5", world.network, world.rng, peers)
         node.shard_ports = ports
         world.scheduler.later(0.0, world.supervise, node)
-        await operator.request(lambda router: router.change_members("add", "n5", peers["n5"], timeout_ms=TIMEOUT_MS))
+        await operator.request(
+            lambda router: router.shard_0.change_members("add", "n5", peers["n5"], timeout_ms=TIMEOUT_MS)
+        )
         await operator.until("n5 has joined", lambda: "n5" in node.layout.nodes)
 
         before = oracle.shard_map
