@@ -8,13 +8,12 @@ durable needs no tick (`receive_now`). A tick is one store transaction:
 
 Under load, most ticks are *short* (`short_tick`): they run these steps and skip all housekeeping.
 
-`post(node, message)` and `answer(gateway, frame_parts)` are called during a tick and at its end. A replica that is not
-the leader drops requests. The gateway learns the leader from the replica's report, and resends them there.
+A replica that is not the leader drops requests. The gateway learns the leader from the replica's report, and resends
+them there.
 """
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Container, Iterable, Mapping, Set
 from math import inf
 
@@ -23,44 +22,39 @@ from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
-from trimaran.cluster.metrics import ProcessMetrics, ReplicaMetrics, ShardMetrics
+from trimaran.cluster.metrics import ProcessMetrics, ShardMetrics
 from trimaran.cluster.network.wire import (
     LocalReadRequest,
     LocalReadResponse,
     MemberChangeRequest,
-    MemberChangeResponse,
     MemberReport,
     Report,
 )
-from trimaran.cluster.presence import Consumer
-from trimaran.cluster.raft.clock import IDLE_ENTRY_MS, ClusterClock
+from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, ResetApproved, ResetRequest
-from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.backup_source import BackupSource
 from trimaran.cluster.replica.health import Health
+from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.readiness import not_ready_reason, store_state
 from trimaran.cluster.replica.reporting import member_reports, shard_metrics
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED, ResetPoll
-from trimaran.cluster.replica.scrub import Scrub, ScrubCounters, ScrubSettings
+from trimaran.cluster.replica.scrub import Scrub
 from trimaran.cluster.replica.staleness import Staleness
+from trimaran.cluster.replica.timekeeping import Timekeeper
 from trimaran.cluster.replica.upgrades import Upgrades
 from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.checks import is_intact
-from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items, encode_entry
+from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.search import BrowseByState
 from trimaran.storage.placement import read_shard_map
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.shard import clock_ms
-from trimaran.storage.work.backup import is_cluster_paused
-
-NO_SCRUB = ScrubSettings(interval_ms=0)
 
 POLL_S = 0.1
 """Interval at which a leader compares the wall clocks, and at which every replica measures its free disk space."""
@@ -74,42 +68,26 @@ class Replica:
         name: str,
         members: Mapping[str, str] | Iterable[str],
         store: Store,
+        host: ReplicaHost,
+        settings: ReplicaSettings,
         *,
-        post: Callable[[str, Message], None],
-        answer: Callable[[object, list[bytes]], None],
-        monotonic: Callable[[], float],
-        wall_ms: Callable[[], int],
-        rng: random.Random,
-        tuning: Tuning,
-        disk_reserve_bytes: int,
         cluster: str = "",
-        choose_cluster: Callable[[str | None], str] | None = None,
-        on_conflict: Callable[[str, str], None] | None = None,
-        answer_change: Callable[[object, MemberChangeResponse], None] = lambda gateway, answer: None,
-        scrub: ScrubSettings = NO_SCRUB,
-        counters: ScrubCounters | None = None,
         damage: str | None = None,
-        metrics: ReplicaMetrics | None = None,
-        level_max: int = LEVEL_MAX,
-        auto_finish_upgrade: bool = False,
         clock: ClusterClock | None = None,
-        is_last_entry: Callable[[bytes], bool] | None = None,
-        is_subscribed: Callable[[Consumer], bool] = lambda consumer: False,
     ) -> None:
         """Build a replica on an open store.
 
-        `damage` describes known damage to the store (`cluster.replica.reset`). `counters` and `metrics` belong to the
-        process and outlive a replica. See `cluster.replica.levels` for `level_max` and `auto_finish_upgrade`. A copy in
-        a split stops at `is_last_entry`, and passes its `clock` on to the new shard, so that no lease ends early.
-        `is_subscribed` reports the presence of a consumer (`cluster.presence`).
+        `damage` describes known damage to the store (`cluster.replica.reset`). A copy in a split passes its `clock` on
+        to the new shard, so that no lease ends early.
         """
-        self._is_subscribed = is_subscribed
-        self.name, self.metrics = name, metrics or ReplicaMetrics()
-        self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
+        monotonic, tuning, reserve_bytes = host.monotonic, settings.tuning, settings.disk_reserve_bytes
+        self.name, self.metrics, self._host = name, host.metrics, host
+        self._store, self._monotonic, self._tuning = store, monotonic, tuning
         self.clock = clock or ClusterClock(monotonic)
         self.shard_map = read_shard_map(store)
         """The applied shard map. It is empty except in shard 0."""
-        self._outbox, self._disk_space = Outbox(post, answer, answer_change), ClusterDiskSpace(disk_reserve_bytes)
+        self._outbox = Outbox(host.post, host.answer, host.answer_change)
+        self._disk_space = ClusterDiskSpace(reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
         self._inbox: list[Callable[[], None]] = []
@@ -118,34 +96,34 @@ class Replica:
         self._leadership: Leadership | None = None
         self._access_index = 0
         self._polled_s = -inf
-        self._last_entry_ms = 0
-        """On a leader: the cluster time of the last operation in the log, as of the last poll."""
-        self._choose_cluster, self._on_conflict = choose_cluster, on_conflict
         self.engine = Engine(
             name,
             members,
             store,
             self,
             monotonic=monotonic,
-            rng=rng,
+            rng=host.rng,
             tuning=tuning,
             cluster=cluster,
-            is_last_entry=is_last_entry,
+            is_last_entry=host.is_last_entry,
         )
-        self._levels = Levels(store, self.engine, self._connected, level_max=level_max, auto_finish=auto_finish_upgrade)
+        self._timekeeper = Timekeeper(name, self.clock, self.engine, store, self.wall_ms)
+        self._levels = Levels(
+            store, self.engine, self._connected, level_max=settings.level_max, auto_finish=settings.auto_finish_upgrade
+        )
         self._upgrades = Upgrades(store, self.engine, self._connected, self._levels)
         self._migration = self._upgrades.migration
-        self._health = Health(name, self.engine, post=post, connected=self._connected, cause=damage)
-        self.backups = BackupSource(store, self.engine, self.clock, tuning, monotonic, disk_reserve_bytes)
+        self._health = Health(name, self.engine, post=host.post, connected=self._connected, cause=damage)
+        self.backups = BackupSource(store, self.engine, self.clock, tuning, monotonic, reserve_bytes)
         self.scrub = Scrub(
             name,
             store,
-            scrub,
-            counters or ScrubCounters(),
+            settings.scrub,
+            host.scrub_counters,
             voters=lambda: self.engine.membership.voters,
             connected=lambda: self._connected,
             damaged_nodes=lambda: self._health.damaged_nodes,
-            send=post,
+            send=host.post,
             term=lambda: self.engine.current_term,
         )
 
@@ -357,7 +335,7 @@ class Replica:
         return min(due_s, leadership.next_wakeup())
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
-        self._check_clock()
+        self._timekeeper.check()
         if self.clock.is_compared and now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
         leadership.answer_reads()
@@ -402,12 +380,12 @@ class Replica:
                     metrics=self.metrics,
                     tuning=self._tuning,
                     check_level=self._levels.check,
-                    is_subscribed=self._is_subscribed,
+                    is_subscribed=self._host.is_subscribed,
                 )
         return self._leadership
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
-        self._check_clock()
+        self._timekeeper.check()
         # A level raise depends on time. The decision after a migration does not, and nothing is served before it.
         if self._is_serving and (self._upgrades.holds_requests or not self.clock.is_waiting):
             self._upgrades.propose(self.clock.now_ms(), now_s)
@@ -418,7 +396,7 @@ class Replica:
         if self._is_serving and now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
             if not self.clock.is_waiting:
-                self._log_time_if_idle()
+                self._timekeeper.log_time_if_idle()
                 if (marker := self.scrub.due(self.clock.now_ms(), now_s)) is not None:
                     self.scrub.proposed(self.engine.propose(marker), marker)
         leadership.answer_reads()
@@ -437,30 +415,7 @@ class Replica:
         free_bytes = self._store.available_bytes()
         self._disk_space.measured(free_bytes, now_s, self._store.size_limit)
         self.engine.is_low_on_space = free_bytes < 2 * self._disk_space.reserve_bytes
-        self.clock.record_own_wall_clock(self.name, self._wall_ms())
-        if self.engine.is_leader:
-            self._steer_clock()
-
-    def _check_clock(self) -> None:
-        """Notice a step of the wall clocks before the next entry is timestamped, instead of at the next poll."""
-        clock = self.clock
-        clock.record_own_wall_clock(self.name, self._wall_ms())
-        if clock.has_news or not (clock.anchored and clock.is_compared):
-            self._steer_clock()
-
-    def _steer_clock(self) -> None:
-        engine, clock = self.engine, self.clock
-        self._last_entry_ms = engine.last_clock_ms() or clock_ms(self._store)
-        # Until the log is applied, the state may show a pause that has ended.
-        is_restored = not clock.anchored and engine.has_applied_own_term and is_cluster_paused(self._store)
-        clock.steer(len(engine.membership.voters) // 2 + 1, self._last_entry_ms, is_restored=is_restored)
-
-    def _log_time_if_idle(self) -> None:
-        """Log an empty entry if the last one is old. A paused cluster does not, so a restart undoes a wrong clock."""
-        now_ms = self.clock.now_ms()
-        if 0 < self._last_entry_ms <= now_ms - IDLE_ENTRY_MS and not is_cluster_paused(self._store):
-            self._last_entry_ms = now_ms
-            self.engine.propose(encode_entry(now_ms, []))
+        self._timekeeper.poll()
 
     # --- the engine's host (`cluster.raft.host.Host`) -----------------------------------------------------------------
 
@@ -496,7 +451,7 @@ class Replica:
 
     def wall_ms(self) -> int:
         """Return this machine's wall clock."""
-        return self._wall_ms()
+        return self._host.wall_ms()
 
     def has_space(self) -> bool:
         """Return whether this replica's disk has enough free space."""
@@ -504,21 +459,17 @@ class Replica:
 
     def choose_cluster(self, node: str | None) -> str | None:
         """Return the cluster ID that this blank replica adopts, if any."""
-        return None if self._choose_cluster is None else self._choose_cluster(node)
+        return self._host.choose_cluster(node)
 
     def on_conflict(self, node: str, error: ConflictError) -> None:
         """Report a conflicting peer, or raise `error` if no handler was given."""
-        if self._on_conflict is None:
+        if self._host.on_conflict is None:
             raise error
-        self._on_conflict(node, str(error))
+        self._host.on_conflict(node, str(error))
 
     def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
         """Record the clocks and the disk state that a follower reported."""
-        if node in self.engine.membership.voters:  # the copy of a split may share its machine with a voter
-            self.clock.record_wall_clock(node, wall_ms)
-        if self.engine.confirmed_since() == -inf or not self.clock.anchored:
-            # Entries get timestamps only after a majority has responded, so the clock first catches up with theirs.
-            self.clock.catch_up(clock_ms)
+        self._timekeeper.on_follower_clocks(node, wall_ms, clock_ms)
         self._disk_space.update_peer(node, has_space, self._monotonic())
         self.engine.last_choice = self._disk_space.full_peers
 

@@ -29,9 +29,9 @@ async def node():
 
 
 def step_wall_clock(node: Gateway, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
-    replica = node.client._replica
-    real_ms = replica._wall_ms
-    monkeypatch.setattr(replica, "_wall_ms", lambda: real_ms() + days * DAY_MS)
+    host = node.client.shard_0._replica._host
+    real_ms = host.wall_ms
+    monkeypatch.setattr(host, "wall_ms", lambda: real_ms() + days * DAY_MS)
 
 
 @pytest.mark.parametrize("days", [1, 3650])

@@ -22,7 +22,7 @@ from tests.api.test_https import Place, served
 from trimaran import Client, NotFound
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.client.names import sanitize_name
-from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.host import ReplicaSettings
 from trimaran.node.certificates import CA_CERT
 from trimaran.testing import InMemoryCluster, TestClient
 
@@ -303,7 +303,7 @@ def test_kombu_expires_deletes_an_unused_queue_and_a_declaration_is_a_use(scenar
 
 
 def test_kombu_expires_is_left_out_at_level_7(monkeypatch, caplog):
-    monkeypatch.setitem(Replica.__init__.__kwdefaults__, "level_max", 7)
+    monkeypatch.setitem(ReplicaSettings.__init__.__kwdefaults__, "level_max", 7)
     warn_once.cache_clear()
     with InMemoryCluster() as cluster, Connection(cluster.url.replace("http", "trimaran")) as connection:
         Queue("q", expires=300, max_length=5)(connection.channel()).declare()

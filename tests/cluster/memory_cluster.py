@@ -9,7 +9,8 @@ from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica.replica import NO_SCRUB, Replica
+from trimaran.cluster.replica.host import NO_SCRUB, ReplicaHost, ReplicaSettings
+from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.memory_store import MemoryStore
@@ -76,24 +77,23 @@ class MemoryCluster:
             uptime_s=lambda: self.now_s - booted_s,
             is_synchronized=lambda: name in self.synchronized,
         )
-        return Replica(
-            name,
-            membership.members,
-            store,
-            cluster=membership.cluster,
+        host = ReplicaHost(
             post=lambda node, message: self._mail.append((name, node, message)),
             answer=self._answered,
             monotonic=lambda: self.now_s,
             wall_ms=lambda: round(START_MS + (self.now_s - 1000.0) * 1000) + self.wrong_ms[name],
             rng=random.Random(name),
+            scrub_counters=counters,
+        )
+        settings = ReplicaSettings(
             tuning=self.tuning,
             disk_reserve_bytes=self.disk_reserve_bytes,
             scrub=self.scrub,
-            counters=counters,
-            damage=damage,
             level_max=self.level_max[name],
             auto_finish_upgrade=self.auto_finish_upgrade,
-            clock=clock,
+        )
+        return Replica(
+            name, membership.members, store, host, settings, cluster=membership.cluster, damage=damage, clock=clock
         )
 
     def crash(self, name: str) -> None:

@@ -60,6 +60,7 @@ from trimaran.cluster.network.wire import Hello, Report
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import identity
+from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
@@ -390,10 +391,13 @@ class World:
         Lifecycle.__init__(lifecycle, *args, **kwargs)
         return lifecycle
 
-    def _make_replica(self, *args: Any, **kwargs: Any) -> Replica:
+    def _make_replica(
+        self, name: str, members: Any, store: Any, host: ReplicaHost, settings: ReplicaSettings, **kwargs: Any
+    ) -> Replica:
         if not self.has_foreign_nodes:
-            kwargs["on_conflict"] = lambda node, words: self.oracle.violate("replicas agree", words)
-        replica: Replica = self.variant.replica(self.oracle, *args, **kwargs, level_max=self.present.machine.level_max)
+            host.on_conflict = lambda node, words: self.oracle.violate("replicas agree", words)
+        settings = replace(settings, level_max=self.present.machine.level_max)
+        replica: Replica = self.variant.replica(self.oracle, name, members, store, host, settings, **kwargs)
         self.oracle.began(replica)
         return replica
 

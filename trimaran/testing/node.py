@@ -38,6 +38,7 @@ from trimaran.cluster.network.wire import (
     control_request_decoder,
 )
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.limits import HOLD_MS_MAX
@@ -60,19 +61,16 @@ class _Shard(ShardClient):
         # The replica must not see a test fake the date: it would refuse requests until the new date is stable.
         epoch_s = time.time() - self._now_s()
         self._audit, self._key_usage, self._store = AuditLog(None), KeyUsage(None), MemoryStore()
-        self._replica = Replica(
-            NAME,
-            [NAME],
-            self._store,
+        host = ReplicaHost(
             post=lambda node, message: None,
             answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
             monotonic=self._now_s,
             wall_ms=lambda: int(1000 * (epoch_s + self._now_s())),
             rng=random.Random(0),
-            tuning=Tuning(),
-            disk_reserve_bytes=0,
             is_subscribed=self.announcer.__contains__,
         )
+        settings = ReplicaSettings(tuning=Tuning(), disk_reserve_bytes=0)
+        self._replica = Replica(NAME, [NAME], self._store, host, settings)
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 

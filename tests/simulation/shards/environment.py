@@ -205,8 +205,9 @@ class _ObservedReplica(replica.Replica):
     world: World
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        kwargs["on_conflict"] = lambda node, cause: self.world.oracle.violate(AGREE, f"{node}: {cause}")
         super().__init__(*args, **kwargs)
+        self._host.on_conflict = lambda node, cause: self.world.oracle.violate(AGREE, f"{node}: {cause}")
+        self._steer, self._timekeeper._steer = self._timekeeper._steer, self._steer_clock
 
     def _commit(self) -> None:
         super()._commit()
@@ -223,7 +224,7 @@ class _ObservedReplica(replica.Replica):
 
     def _steer_clock(self) -> None:
         world, was_anchored = self.world, self.clock.anchored
-        super()._steer_clock()
+        self._steer()
         if self.clock.anchored and not was_anchored:
             voters = [world.processes.get(name) for name in self.engine.membership.voters]
             if 2 * sum(each is not None and each.has_cluster_time for each in voters) <= len(voters):
