@@ -164,7 +164,9 @@ class Lifecycle:
 
         Raises `DamageError` if the store is damaged beyond salvage and there are no other voters.
         """
-        if self._is_alone and (store.has_lost_data or (store.damage and not store.is_salvageable_alone(store.damage))):
+        if self._is_alone and (
+            store.has_lost_data or (store.damage and not store.repair.is_salvageable_alone(store.damage))
+        ):
             raise store.damage or DamageError("the log has lost entries that were acknowledged")
         is_empty = self._record is not None and store.checkpoint_index == 0 and store.last_index <= 1
         is_new = is_empty or (store.is_stateless and not self._is_alone)
@@ -305,7 +307,7 @@ class Lifecycle:
         inbox, self._inbox = self._inbox, []
         for node, message in inbox:
             if type(message) is PatchRequest:
-                self._post(node, read_patches(self.store, message))
+                self._post(node, read_patches(None if self.store is None else self.store.repair, message))
             elif type(message) is PatchResponse and message.shared_cause:
                 if self._record is not None and self._record.cause == message.shared_cause:
                     self._known.on_shared(node)
@@ -392,8 +394,8 @@ class Lifecycle:
         if index is None or self.store is None:
             return None
         try:
-            hole = self.store.damaged_entry(index)
-            is_intact = not hole.ranges or self.store.read_patch(hole) is not None
+            hole = self.store.repair.damaged_entry(index)
+            is_intact = not hole.ranges or self.store.repair.read_patch(hole) is not None
         except DamageError as error:
             return error
         return None if is_intact else DamageError(f"log entry {index} does not match its checksum", [index])
@@ -429,7 +431,7 @@ class Lifecycle:
         if error.entries:
             self._record_damage(str(error), error.entries)
             self.replica = self._open()
-        if self.store is None or not error.entries or not self.store.is_salvageable_alone(error):
+        if self.store is None or not error.entries or not self.store.repair.is_salvageable_alone(error):
             raise error
 
     def _step_repair(self, record: DamageRecord) -> bool:
@@ -444,7 +446,7 @@ class Lifecycle:
             if record.entries:
                 on_patched = partial(self._known.on_patched, self.store)
                 self._repair = EntryRepairer(
-                    self._name, self.store, record.entries, post=self._post, on_patched=on_patched
+                    self._name, self.store.repair, record.entries, post=self._post, on_patched=on_patched
                 )
             elif now_s >= self._next_resync_s and isinstance(replica, RepairStub):
                 self._repair = StateResync(self.store, self._resync_attempts, self._post, now_s, record)

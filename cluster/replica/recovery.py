@@ -223,7 +223,7 @@ def _open(stack: ExitStack, data: Path, identity: Identity, name: str) -> Surviv
     )
     stack.callback(store.close)
     if store.damage is not None:
-        if not store.is_salvageable_alone(store.damage):
+        if not store.repair.is_salvageable_alone(store.damage):
             raise store.damage
         return SurvivorShard(number, directory, store, str(store.damage), name)
     record = read_damage_record(directory)

@@ -11,8 +11,8 @@ that it refers to is durable in the log. After a crash the state reverts to the 
 Checksums are verified on every read of the state and of a whole entry. A message's bytes are verified by its block. The
 first error of any kind stops the store, and every later call fails.
 
-`DiskStore` owns the transaction and that fail-stop rule. It delegates disk space to `disk_space`, scrubbing to
-`scrubbing`, snapshots to `snapshots` and `snapshot_install`, and repair to `entry_repair`.
+`DiskStore` owns the transaction. It delegates that rule to `fail_stop`, disk space to `disk_space`, scrubbing to
+`scrubbing`, snapshots to `snapshots` and `snapshot_install`, and repair to `store_repair`.
 """
 
 from __future__ import annotations
@@ -21,24 +21,23 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import wraps
 from math import inf
 from pathlib import Path
-from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast
+from typing import Any, TypeVar
 
 from trimaran.storage.base.background import BackgroundTask, Pace
 from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest
 from trimaran.storage.base.disk import (
     LOG,
     STORE,
-    free_bytes,
     lock_directory,
 )
 from trimaran.storage.base.private_files import ensure_private_folder
-from trimaran.storage.base.protocols import BodyBatch, DamagedEntry, DamageError, LogEntry, Patch, StorageFailure
+from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure
 from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
 from trimaran.storage.database.disk_space import DiskSpace
 from trimaran.storage.database.entry_repair import LogEntryRepair
+from trimaran.storage.database.fail_stop import STORAGE_ERRORS, FailStop, fail_stop
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_tables import (
     Error,
@@ -49,6 +48,7 @@ from trimaran.storage.database.scrubbing import start_check, start_digest
 from trimaran.storage.database.snapshot_install import DiskSnapshotInstaller
 from trimaran.storage.database.snapshots import SnapshotFile, start_snapshot
 from trimaran.storage.database.store_directory import find_segment_bytes, open_state
+from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.housekeeping import Housekeeping
@@ -67,29 +67,11 @@ HOUSEKEEPING_S = 1.0
 EXPORT_PACE = Pace(200 * 1024 * 1024, 0.5)
 """Pace at which bodies are read for another replica."""
 
-_ERRORS = (StorageFailure, Error, OSError)
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _Reader = TypeVar("_Reader", bound="SnapshotFile | BackgroundTask[Any]")
 
 
-def _fail_stop(method: Callable[Concatenate[DiskStore, _P], _T]) -> Callable[Concatenate[DiskStore, _P], _T]:
-    """Stop the store at its first storage error. That call and every later one raise `StorageFailure`."""
-
-    @wraps(method)
-    def guarded(self: DiskStore, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        if self._failure is not None:
-            raise self._stopped_error()
-        try:
-            return method(self, *args, **kwargs)
-        except _ERRORS as error:
-            self._raise_failure(error)
-
-    return cast("Callable[Concatenate[DiskStore, _P], _T]", guarded)
-
-
 class DiskStore:
-    """Implements `Store` and `EntryRepair` (`storage.base.protocols`) in a directory on a local file system.
+    """Implements `Store` (`storage.base.protocols`) in a directory on a local file system.
 
     `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The
     size of a log segment follows from `bytes_max`, or with `keeps_segment_size` from the existing files.
@@ -117,7 +99,7 @@ class DiskStore:
     ) -> None:
         self._on_checkpoint = on_checkpoint
         self._directory = directory
-        self._failure: BaseException | None = None
+        self._guard = FailStop(directory)
         self._writing = False
         self._readers: list[SnapshotFile | BackgroundTask[Any]] = []
         self._installer: DiskSnapshotInstaller | None = None
@@ -145,6 +127,7 @@ class DiskStore:
             self._log = DiskLog(Folder(self._directory / STORE / LOG), checkpoint, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
+            self.repair = StoreRepair(self._repair, self._guard, lambda: self._writing)
             self.salvage = self._repair.salvage
             self.damage = self._check_log()
             """Damage to needed entries that was found at startup. The store can still be repaired and can serve
@@ -179,67 +162,52 @@ class DiskStore:
     @property
     def is_stopped(self) -> bool:
         """Whether an error has stopped the store, so that it must be reopened."""
-        return self._failure is not None
-
-    def _stopped_error(self) -> StorageFailure:
-        return StorageFailure(f"the store has stopped: {self._failure}")
-
-    def _raise_failure(self, error: Exception) -> NoReturn:
-        found = self._fail(error)
-        raise found from (error.__cause__ if found is error else error)
-
-    def _fail(self, error: BaseException) -> StorageFailure:
-        if self._failure is None:
-            self._failure = error
-        context = ""
-        with suppress(OSError):  # LMDB reports a full disk as an I/O error
-            context = f"with {free_bytes(self._directory)} bytes free on its disk: "
-        return failure(context, error)
+        return self._guard.failure is not None
 
     # --- state --------------------------------------------------------------------------------------------------------
 
-    # These four inline the fail-stop check: `_fail_stop` costs more than they do, and each entry calls them dozens of
+    # These four inline the fail-stop check: `fail_stop` costs more than they do, and each entry calls them dozens of
     # times.
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
-        if self._failure is not None:
-            raise self._stopped_error()
+        if self._guard.failure is not None:
+            raise self._guard.stopped_error()
         try:
             return self._state.get(key)
-        except _ERRORS as error:
-            self._raise_failure(error)
+        except STORAGE_ERRORS as error:
+            self._guard.stop_and_raise(error)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`."""
-        if self._failure is not None:
-            raise self._stopped_error()
+        if self._guard.failure is not None:
+            raise self._guard.stopped_error()
         assert self._writing, "written outside a transaction"
         try:
             self._state.put(key, value)
-        except _ERRORS as error:
-            self._raise_failure(error)
+        except STORAGE_ERRORS as error:
+            self._guard.stop_and_raise(error)
 
     def delete(self, key: bytes) -> None:
         """Delete `key`. A missing key is not an error."""
-        if self._failure is not None:
-            raise self._stopped_error()
+        if self._guard.failure is not None:
+            raise self._guard.stopped_error()
         assert self._writing, "written outside a transaction"
         try:
             self._state.delete(key)
-        except _ERRORS as error:
-            self._raise_failure(error)
+        except STORAGE_ERRORS as error:
+            self._guard.stop_and_raise(error)
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
         """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
-        if self._failure is not None:
-            raise self._stopped_error()
+        if self._guard.failure is not None:
+            raise self._guard.stopped_error()
         try:
             return self._state.first(prefix, start)
-        except _ERRORS as error:
-            self._raise_failure(error)
+        except STORAGE_ERRORS as error:
+            self._guard.stop_and_raise(error)
 
-    @_fail_stop
+    @fail_stop
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
         """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
         return self._state.floor(prefix, end)
@@ -248,22 +216,22 @@ class DiskStore:
         """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
         iterating.
         """
-        if self._failure is not None:
-            raise self._stopped_error()
+        if self._guard.failure is not None:
+            raise self._guard.stopped_error()
         try:
             for record in self._state.scan(prefix, start):
                 yield record
-                if self._failure is not None:
-                    raise self._stopped_error()
-        except _ERRORS as error:
-            self._raise_failure(error)
+                if self._guard.failure is not None:
+                    raise self._guard.stopped_error()
+        except STORAGE_ERRORS as error:
+            self._guard.stop_and_raise(error)
 
-    @_fail_stop
+    @fail_stop
     def read(self, index: int, offset: int, size: int) -> bytes:
         """Read part of the log entry at `index`. The bytes must belong to live messages."""
         return self._log.read(index, offset, size)
 
-    @_fail_stop
+    @fail_stop
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
         """Like `read`, but slower: verify the bytes against the log's checksums, and return None if they are
         damaged.
@@ -273,7 +241,7 @@ class DiskStore:
             return self._log.checked(index, [(offset, size)], is_tolerant=is_salvaged)[0][1]
         return None
 
-    @_fail_stop
+    @fail_stop
     def fingerprint(self, index: int) -> bytes:
         """Return the fingerprint of the log entry at `index`."""
         found = self._log.fingerprint(index)
@@ -303,30 +271,30 @@ class DiskStore:
         """Whether the log's last write was found incomplete and dropped. It may have been damaged after its sync."""
         return self._log.was_torn
 
-    @_fail_stop
+    @fail_stop
     def append(self, index: int, term: int, payload: bytes) -> None:
         """Append an entry."""
         assert self._writing, "written outside a transaction"
         self._log.append(index, term, payload)
 
-    @_fail_stop
+    @fail_stop
     def truncate(self, index: int) -> None:
         """Delete the entry at `index` and all later ones."""
         assert self._writing, "written outside a transaction"
         assert index > self.applied[0], "applied entries are committed and cannot be truncated"
         self._log.truncate(index)
 
-    @_fail_stop
+    @fail_stop
     def get_entry(self, index: int) -> LogEntry | None:
         """Return the verified entry at `index`, or None if it is not in the contiguous log."""
         return self._log.get_entry(index)
 
-    @_fail_stop
+    @fail_stop
     def term(self, index: int) -> int:
         """Return the term of an entry. `index` must be at least `first_index - 1`."""
         return self._log.term(index)
 
-    @_fail_stop
+    @fail_stop
     def keep_from(self, index: int) -> None:
         """Advance `first_index` towards `index`, because replication needs no older entry."""
         assert self._writing, "written outside a transaction"
@@ -334,12 +302,12 @@ class DiskStore:
 
     # --- local metadata -----------------------------------------------------------------------------------------------
 
-    @_fail_stop
+    @fail_stop
     def meta(self, name: str) -> bytes | None:
         """Return a local metadata value, or None."""
         return self._log.metadata(name)
 
-    @_fail_stop
+    @fail_stop
     def set_meta(self, name: str, value: bytes) -> None:
         """Set a local metadata value. No other replica can restore it, so a checkpoint stores a second copy."""
         assert self._writing, "written outside a transaction"
@@ -358,7 +326,7 @@ class DiskStore:
         """Monotonic time at which `commit` should be called even if nothing has changed."""
         return min(self._witness_due_s, self._checkpoint_policy.due_s, self._housekeeping_due_s)
 
-    @_fail_stop
+    @fail_stop
     def begin(self) -> None:
         """Begin the transaction of a tick."""
         assert not self._writing, "one transaction at a time"
@@ -377,7 +345,7 @@ class DiskStore:
         assert self._writing, "written outside a transaction"
         self.applied = (index, term)
 
-    @_fail_stop
+    @fail_stop
     def commit(self, committed_index: int = 0) -> None:
         """Make the log durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
@@ -399,7 +367,7 @@ class DiskStore:
             self._space.housekeeping.step(self._space.available_bytes())
             self._housekeeping_due_s = now_s + HOUSEKEEPING_S
 
-    @_fail_stop
+    @fail_stop
     def _checkpoint(self) -> None:
         log, begun_s = self._log, time.monotonic()
         self._state.write_checkpoint(log.describe_checkpoint(*self.applied))
@@ -419,14 +387,14 @@ class DiskStore:
         self._space.close()
         # A checkpoint also proves that the last frame was durable.
         has_changes = self._state.changes or self.applied[0] > self.checkpoint_index or self._witness_due_s < inf
-        if self._failure is None and not self._writing and has_changes:
+        if self._guard.failure is None and not self._writing and has_changes:
             with suppress(StorageFailure):
                 self._checkpoint()
         self._log.close()
         self._state.close()
         os.close(self._lock)
         self._lock = -1
-        self._fail(StorageFailure("the store is closed"))
+        self._guard.stop(StorageFailure("the store is closed"))
 
     # --- disk space ---------------------------------------------------------------------------------------------------
 
@@ -456,7 +424,7 @@ class DiskStore:
         """The reason why a file cannot be compacted, or an empty string."""
         return self._space.housekeeping.failure
 
-    @_fail_stop
+    @fail_stop
     def available_bytes(self) -> int:
         """Estimate how many more bytes fit (`DiskSpace.available_bytes`)."""
         return self._space.available_bytes()
@@ -468,12 +436,12 @@ class DiskStore:
 
     # --- scrubbing ----------------------------------------------------------------------------------------------------
 
-    @_fail_stop
+    @fail_stop
     def start_digest(self, span: Span = WHOLE, pace: Pace = FAST_PACE) -> BackgroundTask[SpanDigest]:
         """Start digesting `span` of the last checkpoint."""
         return self._track(start_digest(self._state.tables, span, pace))
 
-    @_fail_stop
+    @fail_stop
     def start_check(self, pace: Pace) -> BackgroundTask[SpanDigest]:
         """Start verifying the log on disk."""
         return self._track(start_check(self._log, self._live, pace))
@@ -485,54 +453,23 @@ class DiskStore:
         self._readers = [*(each for each in self._readers if each.is_running), reader]
         return reader
 
-    # --- snapshots and repair -----------------------------------------------------------------------------------------
+    # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    @_fail_stop
+    @fail_stop
     def start_body_read(self, after: int, size: int) -> BackgroundTask[BodyBatch]:
         """Start reading the bodies after entry `after` for another replica."""
         return self._track(
             BackgroundTask("log-export", self._log.start_export(self._live, after, size).read, EXPORT_PACE)
         )
 
-    @_fail_stop
+    @fail_stop
     def start_snapshot(self, reserve_bytes: int = 0) -> SnapshotFile:
         """Start creating a snapshot of the last checkpoint."""
         return self._track(start_snapshot(self._state.tables, self._directory, reserve_bytes))
 
-    @_fail_stop
+    @fail_stop
     def start_install(self) -> DiskSnapshotInstaller:
         """Start or resume receiving a snapshot."""
         if self._installer is None:
-            self._installer = DiskSnapshotInstaller(self._log, self._state, self.available_bytes, self._fail)
+            self._installer = DiskSnapshotInstaller(self._log, self._state, self.available_bytes, self._guard.stop)
         return self._installer
-
-    @_fail_stop
-    def damaged_entry(self, index: int) -> DamagedEntry:
-        """Describe what is needed to repair the entry at `index`."""
-        return self._repair.damaged_entry(index)
-
-    @_fail_stop
-    def read_patch(self, hole: DamagedEntry) -> Patch | None:
-        """Read and verify the bytes that repair an entry. Returns None if they are missing or damaged here too."""
-        return self._repair.read_patch(hole)
-
-    @_fail_stop
-    def read_damaged_copy(self, hole: DamagedEntry) -> Patch | None:
-        """Return the unverified bytes of an entry for which `read_patch` has failed, if it is damaged here too."""
-        return self._repair.read_damaged_copy(hole)
-
-    @_fail_stop
-    def salvaged_patch(self, hole: DamagedEntry, copies: list[Patch]) -> Patch | None:
-        """Combine the damaged copies of all replicas. Returns None if the entry must not be salvaged now."""
-        return self._repair.salvaged_patch(hole, copies)
-
-    @_fail_stop
-    def is_salvageable_alone(self, damage: DamageError) -> bool:
-        """Whether `damage` is confined to entries that a replica without peers may salvage."""
-        return bool(damage.entries) and all(map(self._repair.is_salvageable_alone, damage.entries))
-
-    @_fail_stop
-    def apply_patches(self, patches: list[Patch]) -> list[int]:
-        """Repair entries durably, and return the indexes of those now intact."""
-        assert not self._writing, "entries must be repaired between ticks"
-        return self._repair.apply_patches(patches)

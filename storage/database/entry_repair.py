@@ -30,7 +30,7 @@ from trimaran.storage.log.segment import UNKNOWN
 
 
 class LogEntryRepair:
-    """Implements `storage.base.protocols.EntryRepair` for a log and its state."""
+    """Repairs the entries of a log. `storage.database.store_repair` adds the store's fail-stop rule."""
 
     def __init__(self, log: DiskLog, state: LmdbState, write_checkpoint: Callable[[], None]) -> None:
         """`write_checkpoint` immediately writes a checkpoint, which records where the contiguous log starts."""

@@ -29,7 +29,7 @@ async def node():
 
 
 def step_wall_clock(node: Gateway, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
-    host = node.client.shard_0._replica._host
+    host = node.client._replica._host
     real_ms = host.wall_ms
     monkeypatch.setattr(host, "wall_ms", lambda: real_ms() + days * DAY_MS)
 

@@ -299,6 +299,10 @@ class DiskStore(MemoryStore):
         self._step()
         return DiskInstall(self)
 
+    @property
+    def repair(self) -> DiskStore:
+        return self
+
     def damaged_entry(self, index: int) -> DamagedEntry:
         prefix = ENTRIES + u64(index)
         is_recent = self.checkpoint_index < index <= self._last_index

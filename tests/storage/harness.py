@@ -63,7 +63,7 @@ class Place:
     def crash(self) -> Store:
         """Crash now and reopen. The state reverts to the last checkpoint."""
         if isinstance(self.store, DiskStore):
-            self.store._fail(RuntimeError("the process ends"))  # prevents the checkpoint on close
+            self.store._guard.stop(RuntimeError("the process ends"))  # prevents the checkpoint on close
             self.store.close()
         return self._found()
 

@@ -34,6 +34,7 @@ from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.keys import ACCESS, SHARD_KEY
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.messages import Browse, ChangeMessage
@@ -58,7 +59,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[DiskCluster]:
 @pytest.fixture
 def only_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable entry repair and state resync, so that only a reset can repair the damage."""
-    monkeypatch.setattr(DiskStore, "read_patch", lambda store, hole: None)
+    monkeypatch.setattr(StoreRepair, "read_patch", lambda repair, hole: None)
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     monkeypatch.setattr(Replica, "may_resync", False)
 

@@ -261,7 +261,7 @@ def test_message_is_not_given_up_for_a_peer_that_cannot_confirm_its_damage(
     """Earlier releases respond like this."""
     monkeypatch.setattr(entry_repair.EntryRepairer, "has_failed", False)
     store = cluster.lifecycles[follower(cluster)].store
-    monkeypatch.setattr(store, "read_damaged_copy", lambda hole: None)
+    monkeypatch.setattr(store.repair, "read_damaged_copy", lambda hole: None)
     flip_everywhere(cluster)
     leader = cluster.leader
     cluster.replicas[leader].scrub.verify_log()

@@ -36,6 +36,7 @@ from trimaran.storage.base.disk import DAMAGED_FOLDER, STORE
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.refusals import Refused
@@ -58,7 +59,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[DiskCluster]:
 @pytest.fixture
 def only_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable entry repair and state resync, so that only a reset can repair the damage."""
-    monkeypatch.setattr(DiskStore, "read_patch", lambda store, hole: None)
+    monkeypatch.setattr(StoreRepair, "read_patch", lambda repair, hole: None)
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     monkeypatch.setattr(Replica, "may_resync", False)
 

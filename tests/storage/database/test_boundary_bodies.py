@@ -131,10 +131,10 @@ def follow_every_path(batches: Batches, store: DiskStore) -> None:
     batches.check(receiver)
     assert all(fragment_sizes(receiver))
 
-    patch = store.read_patch(receiver.damaged_entry(1))
+    patch = store.repair.read_patch(receiver.repair.damaged_entry(1))
     assert patch is not None
     assert all(data for _, data in patch.fragments)
-    assert receiver.apply_patches([patch]) == [1]
+    assert receiver.repair.apply_patches([patch]) == [1]
     batches.check(receiver)
 
     for staying in (batches.staying, batches.staying[-1:]):

@@ -183,7 +183,7 @@ def outcome(directory: Path, wanted: dict[str, Any]) -> str:
     except StorageFailure:
         return "error"
     finally:
-        store._fail(RuntimeError("nothing is saved"))
+        store._guard.stop(RuntimeError("nothing is saved"))
         store.close()
 
 

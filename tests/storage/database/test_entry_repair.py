@@ -92,8 +92,10 @@ def damaged(store: DiskStore) -> list[int]:
 
 
 def repair(store: DiskStore, source: DiskStore, indexes: list[int]) -> None:
-    patches = [source.read_patch(store.damaged_entry(index)) or Patch(index, b"", []) for index in indexes]
-    assert sorted(store.apply_patches(patches)) == indexes
+    patches = [
+        source.repair.read_patch(store.repair.damaged_entry(index)) or Patch(index, b"", []) for index in indexes
+    ]
+    assert sorted(store.repair.apply_patches(patches)) == indexes
 
 
 def check_is_whole(directory: Path, source: DiskStore) -> None:
@@ -175,10 +177,10 @@ def test_repair_survives_a_crash_at_every_step(home: Path, source: DiskStore, mo
 @pytest.mark.parametrize("index", [LIVE, RECENT])
 def test_patch_must_match_the_exact_entry(home: Path, source: DiskStore, index: int) -> None:
     with closing(opened(damaged_store(home, index))) as store:
-        hole, other = store.damaged_entry(index), store.fingerprint(index - 1)
-        assert store.read_patch(hole) is None, "nothing damaged is given"
-        assert source.read_patch(hole._replace(fingerprint=other)) is None
-        patch = source.read_patch(hole)
+        hole, other = store.repair.damaged_entry(index), store.fingerprint(index - 1)
+        assert store.repair.read_patch(hole) is None, "nothing damaged is given"
+        assert source.repair.read_patch(hole._replace(fingerprint=other)) is None
+        patch = source.repair.read_patch(hole)
         assert patch is not None
         ((offset, data),) = patch.fragments
         wrong = [
@@ -188,15 +190,15 @@ def test_patch_must_match_the_exact_entry(home: Path, source: DiskStore, index: 
         ]
         if index == RECENT:
             wrong.append(patch._replace(fragments=[(offset, data[::-1])]))
-        assert store.apply_patches(wrong) == []
-        assert store.apply_patches([patch]) == [index]
+        assert store.repair.apply_patches(wrong) == []
+        assert store.repair.apply_patches([patch]) == [index]
 
 
 def test_repair_of_a_dead_entry_needs_no_peer(home: Path, source: DiskStore) -> None:
     directory = damaged_store(home, LIVE - 1)
     with closing(opened(directory)) as store:
         assert damaged(store) == [LIVE - 1]
-        assert store.apply_patches([Patch(LIVE - 1, b"", [])]) == [LIVE - 1]
+        assert store.repair.apply_patches([Patch(LIVE - 1, b"", [])]) == [LIVE - 1]
     check_is_whole(directory, source)
     check_is_whole(damaged_store(home, DEAD), source)  # in the newest segment, so recovery handles it
 
