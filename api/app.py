@@ -40,8 +40,8 @@ from trimaran.api.overview.queue_table import TABLES, QueueTables
 from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
-from trimaran.cluster.client.rollout import StartupGate
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.client.shards.rollout import StartupGate
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
 

@@ -23,9 +23,9 @@ from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.missing_data import can_get_data, find_missing_data
 from trimaran.cluster.client.problems import Finding, sort_by_severity
-from trimaran.cluster.client.rollout import StartupGate, find_unready_replicas
+from trimaran.cluster.client.shards.missing_data import can_get_data, find_missing_data
+from trimaran.cluster.client.shards.rollout import StartupGate, find_unready_replicas
 from trimaran.cluster.client.status import NodeStatus, Status
 from trimaran.storage.rights import Right
 

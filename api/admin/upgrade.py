@@ -12,7 +12,7 @@ from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.native.submit import router_of, submit
 from trimaran.api.openapi.route import Route
-from trimaran.cluster.client.gathering import all_of
+from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.levels import LEVEL_MIN, RESYNC_LEVEL

@@ -13,13 +13,13 @@ import msgspec
 from trimaran.cluster.backup.errors import StoppedError
 from trimaran.cluster.backup.feed import Feed, View
 from trimaran.cluster.client.client import ShardClient
-from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import CONTROL_REQUEST, BackupRequest, BackupResponse, ControlResponse, Report
 from trimaran.cluster.raft.names import node_of
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused

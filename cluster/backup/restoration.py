@@ -15,7 +15,7 @@ from trimaran.cluster.backup.catalog import Catalog, Point
 from trimaran.cluster.backup.errors import BackupError
 from trimaran.cluster.raft.membership import VOTERS_MAX, Membership
 from trimaran.cluster.raft.names import replica_name
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards.balance import REPLICAS
 from trimaran.storage.records.shards import DataShard, ShardMap
 

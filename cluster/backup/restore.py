@@ -31,8 +31,8 @@ from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.replica.identity import FILE as IDENTITY_FILE
 from trimaran.cluster.replica.identity import STAGING, IdentityError, claim_directory, initial_identity, store_name
-from trimaran.cluster.replica.layout import FILE as LAYOUT_FILE
-from trimaran.cluster.replica.layout import Layout, directory_of, stored_replicas, write_layout
+from trimaran.cluster.replica.shards.layout import FILE as LAYOUT_FILE
+from trimaran.cluster.replica.shards.layout import Layout, directory_of, stored_replicas, write_layout
 from trimaran.cluster.replica.side_files import write_members
 from trimaran.storage import machine
 from trimaran.storage.base.digests import WHOLE, digest_span

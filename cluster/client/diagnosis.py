@@ -20,7 +20,7 @@ from trimaran.cluster.client.problems import (
     find_problems,
     find_upgrade_notes,
 )
-from trimaran.cluster.client.shard_problems import (
+from trimaran.cluster.client.shards.problems import (
     ShardReports,
     find_change_notes,
     find_outage,

@@ -18,23 +18,23 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from trimaran.cluster.client.client import ShardClient
-from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.diagnosis import Diagnosis
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.gathering import Gathering, RefusedError, all_of
 from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.outage import Outage
-from trimaran.cluster.client.own_replicas import OwnReplicas
 from trimaran.cluster.client.problems import Finding
-from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.client.resume import resume_all
+from trimaran.cluster.client.shards.data_shard import DataShardClient
+from trimaran.cluster.client.shards.gathering import Gathering, RefusedError, all_of
+from trimaran.cluster.client.shards.own_replicas import OwnReplicas
+from trimaran.cluster.client.shards.quota_copies import QuotaCopier
+from trimaran.cluster.client.shards.resume import resume_all
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.forced_recoveries import recovery_count
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import LocalReadResponse, Report, SelfChecks
 from trimaran.cluster.raft.names import node_of
-from trimaran.cluster.replica.layout import Layout, socket_name
+from trimaran.cluster.replica.shards.layout import Layout, socket_name
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns

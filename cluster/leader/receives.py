@@ -27,7 +27,7 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries.queues import Receivable, receivable
-from trimaran.storage.queries.shard import is_key_remembered, is_remembered
+from trimaran.storage.queries.summary import is_key_remembered, is_remembered
 from trimaran.storage.work import activity
 
 LONG_WAIT_MS, GRANULARITY_S = 10_000, 0.1

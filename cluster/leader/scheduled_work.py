@@ -23,7 +23,7 @@ from trimaran.storage.operations.schedules import FireSchedule
 from trimaran.storage.operations.settle import Nack
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.queries import redrive
-from trimaran.storage.queries.shard import next_timer_ms
+from trimaran.storage.queries.summary import next_timer_ms
 from trimaran.storage.work.backup import is_cluster_paused
 
 _LINE = "redrives"

@@ -25,7 +25,7 @@ class Log:
         memberships: Memberships,
         is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
-        """`is_last_entry(payload)` recognises the entry that seals this log (`cluster.replica.founding`)."""
+        """`is_last_entry(payload)` recognises the entry that seals this log (`cluster.replica.shards.founding`)."""
         self._host, self._monotonic, self._tuning = context.host, context.monotonic, context.tuning
         self.journal, self.memberships = journal, memberships
         self.commit_index = journal.committed_index

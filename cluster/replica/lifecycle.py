@@ -503,7 +503,7 @@ class Lifecycle:
         self.replica = self._open()
 
     def change_shard(self, membership: Membership, found: Callable[[DiskStore], bool]) -> None:
-        """Continue as a replica of the new shard that this copy was made for (`cluster.replica.founding`).
+        """Continue as a replica of the new shard that this copy was made for (`cluster.replica.shards.founding`).
 
         Clients are waiting, so `found` converts the open store if it can. Otherwise `open_store` has to.
         """

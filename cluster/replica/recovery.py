@@ -17,7 +17,7 @@ immediately and is committed like any other entry.
 Only one node is recovered, because two survivors that were recovered separately would form two clusters. The node with
 the newest log becomes the cluster. The others join it with empty directories and new names.
 
-A cluster with shards is recovered shard by shard instead, and keeps its id (`cluster.replica.shard_recovery`).
+A cluster with shards is recovered shard by shard instead, and keeps its id (`cluster.replica.shards.recovery`).
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import is_trusted, mark_initialized
-from trimaran.cluster.replica.founding import is_copy
 from trimaran.cluster.replica.identity import Identity, read, store_name
-from trimaran.cluster.replica.layout import Layout, directory_of, read_layout
+from trimaran.cluster.replica.shards.founding import is_copy
+from trimaran.cluster.replica.shards.layout import Layout, directory_of, read_layout
 from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
 from trimaran.storage.base.disk import STORE
 from trimaran.storage.base.protocols import StorageFailure, Store
@@ -44,7 +44,7 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
 from trimaran.storage.operations.shards.operations import PutShardMap
 from trimaran.storage.placement import read_shard_map
-from trimaran.storage.queries.shard import clock_ms
+from trimaran.storage.queries.summary import clock_ms
 
 _CACHE_BYTES = 1024 * 1024
 _HEADROOM_BYTES = 4 << 30

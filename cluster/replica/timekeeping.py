@@ -9,7 +9,7 @@ from trimaran.cluster.raft.clock import IDLE_ENTRY_MS, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.entry import encode_entry
-from trimaran.storage.queries.shard import clock_ms
+from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.work.backup import is_cluster_paused
 
 

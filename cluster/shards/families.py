@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.shards.requests import Names, read_names
 from trimaran.storage.operations.shards.operations import NameInfo
 

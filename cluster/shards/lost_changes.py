@@ -13,8 +13,8 @@ import structlog
 from msgspec.structs import replace
 
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
+from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.shards.requests import ask, put_map
 from trimaran.storage.operations.shards.operations import GetPlacement

@@ -11,7 +11,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.raft.membership import VOTERS_MAX
 from trimaran.cluster.raft.names import node_of, replica_name
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards.errors import ChangeError
 from trimaran.cluster.shards.requests import TIMEOUT_MS, Names
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task

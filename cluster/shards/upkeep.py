@@ -9,9 +9,9 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.gathering import all_of
-from trimaran.cluster.client.quota_copies import QuotaCopier
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
+from trimaran.cluster.client.shards.gathering import all_of
+from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.shards.lost_changes import LostChanges

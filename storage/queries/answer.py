@@ -32,7 +32,7 @@ from trimaran.storage.queries import (
     topics,
 )
 from trimaran.storage.queries.aws import aws_state
-from trimaran.storage.queries.shard import stored_fingerprint
+from trimaran.storage.queries.summary import stored_fingerprint
 from trimaran.storage.work.backup import find_last_backup, find_restore
 
 

@@ -25,7 +25,7 @@ from trimaran.storage.operations.messages import (
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.queries import final_states
-from trimaran.storage.queries.shard import clock_ms
+from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.work import rates

@@ -31,7 +31,7 @@ from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, Report, ResourcesResponse, ScrubReport
 from trimaran.cluster.presence import Announcer
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
@@ -47,7 +47,7 @@ from trimaran.storage.queries import redrive
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
-from trimaran.storage.queries.shard import dead_lettered_count, queue_count
+from trimaran.storage.queries.summary import dead_lettered_count, queue_count
 
 START_MS = 1_700_000_000_000
 

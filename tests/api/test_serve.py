@@ -16,19 +16,19 @@ from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HEADER, MemberChangeRequest, MemberChangeResponse, control_response_decoder
 from trimaran.cluster.replica.identity import claim_directory
-from trimaran.cluster.shard import ShardProcess
-from trimaran.cluster.shard_config import ShardConfig
+from trimaran.cluster.replica_config import ReplicaConfig
+from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.node.config import Config, load
 from trimaran.node.serve import _children, _shard_config, check_certificates, is_unsealed, tls_files
 
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
 
-def shard(config: Config) -> ShardConfig:
+def shard(config: Config) -> ReplicaConfig:
     """Return the configuration of the node's shard."""
     identity = claim_directory(config.data, config.node, config.members)
     child, *_ = _children(config, _shard_config(config, identity, False), False, b"")
-    return msgspec.json.decode(child.argv[-1], type=ShardConfig)
+    return msgspec.json.decode(child.argv[-1], type=ReplicaConfig)
 
 
 def certified(data: Path, node: str, seal_key: Path) -> Tls:
@@ -51,7 +51,7 @@ def test_single_node_has_no_raft_port_unless_configured(tmp_path: Path) -> None:
 
 async def test_join_to_a_node_without_a_raft_port_names_the_remedy(tmp_path: Path) -> None:
     (tmp_path / "shard-0").mkdir()
-    lone = ShardProcess(shard(load({"data": str(tmp_path)})))
+    lone = ReplicaProcess(shard(load({"data": str(tmp_path)})))
     gateway = Connection(lambda *_: None, lambda _: None)
     gateway.transport = sent = Mock()
     lone._gateways._on_control_request(gateway, MemberChangeRequest(1, "add", "n2", "127.0.0.1:7801"))

@@ -18,7 +18,7 @@ from trimaran.cluster.backup.restore import restore
 from trimaran.cluster.network.wire import BackupHoldRequest, BackupRequest
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica import identity
-from trimaran.cluster.replica.layout import directory_of, stored_replicas
+from trimaran.cluster.replica.shards.layout import directory_of, stored_replicas
 from trimaran.cluster.shards import tasks
 from trimaran.storage import keys
 from trimaran.storage.database.disk_store import DiskStore

@@ -16,7 +16,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.log import housekeeping
-from trimaran.storage.queries.shard import digest_of
+from trimaran.storage.queries.summary import digest_of
 
 PLAN = Plan(every_ms=1500, keep_ms=6000, follows=True)
 

@@ -13,7 +13,7 @@ from tests.shards.cluster import ShardedCluster
 from trimaran.cluster.backup.catalog import catalogs_in
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.objects import Codec
-from trimaran.cluster.replica.layout import read_layout
+from trimaran.cluster.replica.shards.layout import read_layout
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 

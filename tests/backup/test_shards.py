@@ -17,7 +17,7 @@ from trimaran.cluster.backup.writer import Plan
 from trimaran.cluster.leader.holds import HOLD_S, Holds
 from trimaran.cluster.network.wire import BackupHoldRequest
 from trimaran.cluster.raft.membership import read_record
-from trimaran.cluster.replica.layout import read_layout
+from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send

@@ -17,8 +17,8 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, encode_membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import claim_directory, store_name
-from trimaran.cluster.replica.layout import Layout, directory_of, write_layout
 from trimaran.cluster.replica.recovery import survivor
+from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
 from trimaran.cluster.replica.side_files import DamageRecord, read_members, write_damage_record, write_members
 from trimaran.storage.base.disk import lock_directory
 from trimaran.storage.database.disk_store import DiskStore

@@ -12,7 +12,7 @@ from tests.api.test_serve import shard as shard_config
 from tests.cluster.disk_cluster import DiskCluster
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
-from trimaran.cluster.shard import ShardProcess
+from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.node.config import load
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
@@ -35,23 +35,23 @@ def cluster(tmp_path: Path) -> Iterator[DiskCluster]:
 
 
 @pytest.fixture
-def shard(cluster: DiskCluster, tmp_path: Path) -> Iterator[ShardProcess]:
+def shard(cluster: DiskCluster, tmp_path: Path) -> Iterator[ReplicaProcess]:
     """The leader's shard process, after a full tick. The test acts as its event loop."""
     with (
-        patch("trimaran.cluster.shard.Lifecycle", return_value=cluster.lifecycles[cluster.leader]),
-        patch("trimaran.cluster.shard.asyncio"),
-        patch.object(ShardProcess, "_check_members"),
-        patch.object(ShardProcess, "_follow_members"),
+        patch("trimaran.cluster.replica_process.Lifecycle", return_value=cluster.lifecycles[cluster.leader]),
+        patch("trimaran.cluster.replica_process.asyncio"),
+        patch.object(ReplicaProcess, "_check_members"),
+        patch.object(ReplicaProcess, "_follow_members"),
     ):
         (tmp_path / "node" / "shard-0").mkdir(parents=True)
-        shard = ShardProcess(shard_config(load({"data": str(tmp_path / "node")})))
+        shard = ReplicaProcess(shard_config(load({"data": str(tmp_path / "node")})))
         shard._tick()
         assert shard._wakeup_s > cluster.now_s
         yield shard
 
 
 def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(
-    cluster: DiskCluster, shard: ShardProcess
+    cluster: DiskCluster, shard: ReplicaProcess
 ) -> None:
     leader = cluster.replicas[cluster.leader]
     commit = leader._store.commit
@@ -72,7 +72,9 @@ def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(
     assert isinstance(cluster.answer(seq), Sent)
 
 
-def test_damage_in_a_slow_short_tick_is_handled_before_further_input(cluster: DiskCluster, shard: ShardProcess) -> None:
+def test_damage_in_a_slow_short_tick_is_handled_before_further_input(
+    cluster: DiskCluster, shard: ReplicaProcess
+) -> None:
     leader = cluster.replicas[cluster.leader]
 
     def badly(index: int) -> None:
@@ -84,7 +86,7 @@ def test_damage_in_a_slow_short_tick_is_handled_before_further_input(cluster: Di
     assert shard._lifecycle.counters.damages == 1
 
 
-def test_deferred_local_reads_are_answered_in_the_next_tick(cluster: DiskCluster, shard: ShardProcess) -> None:
+def test_deferred_local_reads_are_answered_in_the_next_tick(cluster: DiskCluster, shard: ReplicaProcess) -> None:
     gateway, read = Mock(), shard._lifecycle.read_local
 
     def slowly(question: LocalReadRequest) -> LocalReadResponse:

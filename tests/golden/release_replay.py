@@ -12,7 +12,7 @@ import msgspec
 
 from trimaran.storage import limits, machine
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.queries.shard import digest_of
+from trimaran.storage.queries.summary import digest_of
 
 
 def results_of(script):

@@ -25,7 +25,7 @@ from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.shard import digest_of
+from trimaran.storage.queries.summary import digest_of
 from trimaran.storage.records import shards
 
 __all__ = [

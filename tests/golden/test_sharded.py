@@ -19,7 +19,7 @@ from tests.releases.data import upgrade
 from tests.releases.data.session import Session
 from tests.releases.test_stored_data import losses
 from tests.shards.cluster import ShardedCluster
-from trimaran.cluster.replica.layout import stored_replicas
+from trimaran.cluster.replica.shards.layout import stored_replicas
 from trimaran.storage.levels import LEVEL_MAX, read_level
 
 pytestmark = pytest.mark.parametrize("release", sharded.WITH_SHARDS)

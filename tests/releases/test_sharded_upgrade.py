@@ -14,7 +14,7 @@ from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import RollingCluster
 from tests.releases.test_rolling_upgrade import HABITS
-from trimaran.cluster.replica.layout import stored_replicas
+from trimaran.cluster.replica.shards.layout import stored_replicas
 from trimaran.storage.levels import LEVEL_MAX, read_level
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended, pytest.mark.alone]

@@ -11,11 +11,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from tests.api.fake_client import FakeClient, Gateway, gateway
-from trimaran.cluster.client.data_shard import DataShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Link
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network import wire
 from trimaran.cluster.raft.names import node_of, shard_of
@@ -23,7 +23,7 @@ from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.shards.operations import EndSplit
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.shard import queue_count
+from trimaran.storage.queries.summary import queue_count
 from trimaran.storage.records.shards import DataShard, ShardMap, Step
 from trimaran.storage.settings import QueueSettings
 

@@ -16,8 +16,8 @@ from tests.shards.test_operation import SPLIT, Sharded, problems, readiness, scr
 from trimaran.api.admin.metrics import routes
 from trimaran.cli.cluster import _log_state
 from trimaran.cli.upgrade import reasons_against_stopping
-from trimaran.cluster.client.missing_data import FIND_LEADER_S
-from trimaran.cluster.client.own_replicas import OwnReplicas
+from trimaran.cluster.client.shards.missing_data import FIND_LEADER_S
+from trimaran.cluster.client.shards.own_replicas import OwnReplicas
 from trimaran.node.service_state import ServiceState
 from trimaran.storage.records.shards import Change, DataShard, Step, Task
 

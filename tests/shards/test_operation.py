@@ -20,7 +20,7 @@ from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.stuck import StuckWork
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import View, draw
-from trimaran.cluster.client.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
+from trimaran.cluster.client.shards.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
 from trimaran.cluster.network.wire import ResyncRequest, ScrubReport, ScrubRequest
 from trimaran.node.service_state import ServiceState
 from trimaran.storage.operations.queues import PutQueue

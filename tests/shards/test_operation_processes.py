@@ -16,7 +16,7 @@ from tests.shards.cluster import ShardedCluster
 from tests.storage.harness import tick
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import read, store_name
-from trimaran.cluster.replica.layout import directory_of, read_layout
+from trimaran.cluster.replica.shards.layout import directory_of, read_layout
 from trimaran.storage import machine
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import encode_entry, encode_item

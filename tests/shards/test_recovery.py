@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
 from trimaran.cli.main import run
-from trimaran.cluster.replica.layout import read_layout
+from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.cluster.shards.recovered import map_after_recovery
 from trimaran.cluster.shards.tasks import nodes_of
 from trimaran.storage.records.shards import Change, DataShard, ShardMap, Task

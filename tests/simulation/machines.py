@@ -1,6 +1,6 @@
 """Simulated machines that each run the product's shard process and gateway process.
 
-`ShardProcess`, `Replica`, `Engine`, `Peers` and `ShardClient` are the real classes. Within `World.installed`, the
+`ReplicaProcess`, `Replica`, `Engine`, `Peers` and `ShardClient` are the real classes. Within `World.installed`, the
 clock, random numbers, the store's disk, sockets and process exit are replaced underneath them.
 """
 
@@ -35,9 +35,9 @@ import trimaran.cluster.network.peers
 import trimaran.cluster.replica.levels
 import trimaran.cluster.replica.lifecycle
 import trimaran.cluster.replica.replica
+import trimaran.cluster.replica_process
 import trimaran.cluster.runtime.machine_clock
 import trimaran.cluster.runtime.process
-import trimaran.cluster.shard
 from tests.simulation.broken import Variant
 from tests.simulation.cluster_time import EPOCH_MS
 from tests.simulation.disk import Disk, DiskStore
@@ -65,9 +65,9 @@ from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.cluster.replica_config import ReplicaConfig
+from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.cluster.runtime.time_slices import TimeSlice
-from trimaran.cluster.shard import ShardProcess
-from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage import machine as rules
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.filters import indexer
@@ -289,12 +289,12 @@ class World:
                     if name.startswith("trimaran.cluster.") and getattr(module, library, None) is real:
                         put(module, **{library: simulated})
             put(
-                trimaran.cluster.shard,
+                trimaran.cluster.replica_process,
                 DiskStore=self._open_store,
                 Lifecycle=self._make_lifecycle,
                 Replica=self._make_replica,
             )
-            put(trimaran.cluster.shard, Tuning=self._tune, fail=self._fail)
+            put(trimaran.cluster.replica_process, Tuning=self._tune, fail=self._fail)
             ease = self.plan.ease
             put(trimaran.cluster.network.peers, PING_S=PING_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.gateways, REPORT_S=REPORT_S * ease)
@@ -429,7 +429,7 @@ class World:
         plan, name, disk = self.plan, process.machine.name, process.machine.disk
         disk.founders = disk.founders or sorted({*self.members(), name})
         peers = {other: address(other) for other in disk.founders}
-        config = ShardConfig(
+        config = ReplicaConfig(
             parent=0,
             node=name,
             cluster=identity.initial_identity(name, peers).cluster,
@@ -451,7 +451,7 @@ class World:
             auto_finish_upgrade=plan.auto_finish,
         )
         try:
-            shard = ShardProcess(config)
+            shard = ReplicaProcess(config)
         except (StorageFailure, UnsupportedLevelError) as error:
             raise Failed("cannot use the store", error) from error
 

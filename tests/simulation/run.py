@@ -28,7 +28,7 @@ from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.queries.shard import digest_of
+from trimaran.storage.queries.summary import digest_of
 from trimaran.storage.settings import QueueSettings
 
 SERVES_S = 20.0

@@ -30,7 +30,7 @@ from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
-from trimaran.storage.queries.shard import digest_of
+from trimaran.storage.queries.summary import digest_of
 from trimaran.storage.settings import QueueSettings
 
 SESSION = 7

@@ -21,7 +21,7 @@ from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.options import Options, Run
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.shard import next_timer_ms
+from trimaran.storage.queries.summary import next_timer_ms
 from trimaran.storage.settings import QueueSettings
 
 BACKLOG = 1000

@@ -15,7 +15,7 @@ from trimaran.cluster.raft.names import node_of
 
 if TYPE_CHECKING:
     from trimaran.cluster.replica.recovery import StoreSummary, Survivor, SurvivorShard
-    from trimaran.cluster.replica.shard_recovery import ShardRecovery
+    from trimaran.cluster.replica.shards.recovery import ShardRecovery
 
 
 def recover(
@@ -59,7 +59,7 @@ def recover(
     """
     from trimaran.cluster.replica.identity import IdentityError
     from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
-    from trimaran.cluster.replica.shard_recovery import plan_recovery
+    from trimaran.cluster.replica.shards.recovery import plan_recovery
     from trimaran.storage.base.disk import UnusableError
     from trimaran.storage.base.protocols import StorageFailure
 

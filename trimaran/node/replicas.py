@@ -13,12 +13,12 @@ import structlog
 
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.replica.layout import FILE, Layout, directory_of, read_layout, socket_name, stored_replicas
-from trimaran.cluster.replica.outdated_layout import predates_founding, reason_to_keep
+from trimaran.cluster.replica.shards.layout import FILE, Layout, directory_of, read_layout, socket_name, stored_replicas
+from trimaran.cluster.replica.shards.outdated_layout import predates_founding, reason_to_keep
 from trimaran.cluster.replica.side_files import has_never_had_members, read_members, write_no_members
+from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import worker
 from trimaran.cluster.runtime.supervisor import Child
-from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage.base.disk import STORE
 
 _log = structlog.get_logger()
@@ -27,7 +27,7 @@ _log = structlog.get_logger()
 class DataReplicas:
     """Implements `OptionalChildren` (`cluster.runtime.supervisor`)."""
 
-    def __init__(self, data: Path, directory_shard: ShardConfig) -> None:
+    def __init__(self, data: Path, directory_shard: ReplicaConfig) -> None:
         """`directory_shard` is the configuration of this node's replica of shard 0."""
         self._data, self._template = data, directory_shard
         self._file_id: tuple[int, int] | None = None

@@ -18,10 +18,10 @@ from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
-from trimaran.cluster.replica.layout import read_layout
+from trimaran.cluster.replica.shards.layout import read_layout
+from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
-from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
 from trimaran.node.config import TLS_FILES, Config, shard_ports
 from trimaran.node.notify import Notifier
@@ -191,8 +191,8 @@ def _check_free(flag: str, address: Address) -> None:
         raise OSError(f"{flag} {address}: cannot listen there: {cause}") from error
 
 
-def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ShardConfig:
-    return ShardConfig(
+def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ReplicaConfig:
+    return ReplicaConfig(
         parent=os.getpid(),
         node=config.node,
         cluster=identity.cluster,
@@ -218,7 +218,7 @@ def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ShardCo
 
 
 def _children(
-    config: Config, shard: ShardConfig, unsealed: bool, derived_from: bytes, state_descriptor: int | None = None
+    config: Config, shard: ReplicaConfig, unsealed: bool, derived_from: bytes, state_descriptor: int | None = None
 ) -> list[Child]:
     gateways = [
         GatewayConfig(os.getpid(), shard.socket, config.to_json().decode(), n, unsealed, derived_from, state_descriptor)

@@ -22,8 +22,8 @@ from trimaran.api.native.submit import router_of
 from trimaran.api.overview.problems import Problems, find_problems, without_queues
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.missing_data import find_missing_data
 from trimaran.cluster.client.router import RETRY_S, ShardRouter
+from trimaran.cluster.client.shards.missing_data import find_missing_data
 from trimaran.cluster.client.status import ShardStatus, Status
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.wire import ScrubReport

@@ -17,8 +17,8 @@ from trimaran.api.admin.shards.formats import (
     TaskBody,
 )
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
+from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.client.status import NodeStatus
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.raft.names import node_of, shard_of

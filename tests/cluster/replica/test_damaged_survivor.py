@@ -21,8 +21,8 @@ from tests.cluster.replica.test_known_damage import (
 )
 from tests.storage.harness import quick_directory
 from trimaran.cluster.replica.identity import claim_directory, store_name
-from trimaran.cluster.replica.layout import directory_of
 from trimaran.cluster.replica.recovery import survivor
+from trimaran.cluster.replica.shards.layout import directory_of
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.queues import PutQueue

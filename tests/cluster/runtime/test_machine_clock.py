@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from trimaran.cluster.raft.clock import FAR_MS
+from trimaran.cluster.replica_process import _new_clock
 from trimaran.cluster.runtime import machine_clock
-from trimaran.cluster.shard import _new_clock
 
 DENIED = -1
 

@@ -8,7 +8,7 @@ from tests.cluster.memory_cluster import MemoryCluster
 from tests.cluster.raft.harness import EngineHarness, payload
 from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX, ChangeRefusedError, Membership
 from trimaran.cluster.raft.messages import AppendResponse
-from trimaran.cluster.replica.founding import is_fence_of
+from trimaran.cluster.replica.shards.founding import is_fence_of
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.entry import Keyed, encode_entry, encode_item

@@ -12,8 +12,8 @@ from msgspec.structs import astuple, replace
 
 from tests.storage.shards.harness import BODY, Splittable
 from tests.storage.test_machine import Shard
-from trimaran.cluster.client.gathering import Gathering
-from trimaran.cluster.client.quota_copies import QuotaCopier
+from trimaran.cluster.client.shards.gathering import Gathering
+from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.storage.operations.entry import Operation, Outcome, is_query
 from trimaran.storage.operations.queues import ListQueues, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from tests.api.fake_client import FakeClient
 from tests.shards.offline import MAP, STEPS, OfflineRouter
-from trimaran.cluster.client.quota_copies import QuotaCopier
+from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.cluster.forced_recoveries import TERM_GAP
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.cluster.shards.change import ChangeRunner

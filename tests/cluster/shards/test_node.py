@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from trimaran.cluster.replica.identity import claim_directory
-from trimaran.cluster.replica.layout import FILE, Layout, write_layout
+from trimaran.cluster.replica.shards.layout import FILE, Layout, write_layout
 from trimaran.cluster.runtime import supervisor
 from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
 from trimaran.cluster.runtime.supervisor import Child

@@ -12,12 +12,12 @@ from structlog.testing import capture_logs
 from trimaran.cluster.raft.enrollment import REMOVED_META, stored_data_id
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership
-from trimaran.cluster.replica.assignment import Assignment
-from trimaran.cluster.replica.founding import is_copy, prepare_store
 from trimaran.cluster.replica.identity import claim_directory
-from trimaran.cluster.replica.layout import Layout, directory_of, write_layout
+from trimaran.cluster.replica.shards.assignment import Assignment
+from trimaran.cluster.replica.shards.founding import is_copy, prepare_store
+from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
 from trimaran.cluster.replica.side_files import remove_side_files, write_members
-from trimaran.cluster.shard_config import ShardConfig
+from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.shards import tasks
 from trimaran.node.config import load
 from trimaran.node.replicas import DataReplicas
@@ -36,7 +36,7 @@ OWN, PARENT = Membership(CLUSTER, FOUNDERS), Membership(CLUSTER, {"n1": "a:7800"
 
 
 @pytest.fixture
-def config(tmp_path: Path) -> ShardConfig:
+def config(tmp_path: Path) -> ReplicaConfig:
     """The configuration of shard 0, on a node that has a directory for the replica `NAME`."""
     node = load({"node": "n1", "data": str(tmp_path)})
     directory_of(tmp_path, NAME).mkdir()
@@ -47,7 +47,7 @@ def place(data: Path, shard_map: ShardMap) -> None:
     write_layout(data, Layout(CLUSTER, {"n1": "a:7800", "n2": "b:7800"}, shard_map))
 
 
-def assignment(config: ShardConfig, data: Path) -> Assignment:
+def assignment(config: ReplicaConfig, data: Path) -> Assignment:
     return Assignment(replace(config, shard=1, replica=NAME, directory=str(directory_of(data, NAME))))
 
 
@@ -99,7 +99,7 @@ def test_copy_that_the_decision_did_not_count_on_is_still_given_up() -> None:
     assert not prepare_store(store, NAME, CLUSTER, DECIDED)
 
 
-def test_founded_replica_does_not_follow_its_parent_again(config: ShardConfig, tmp_path: Path) -> None:
+def test_founded_replica_does_not_follow_its_parent_again(config: ReplicaConfig, tmp_path: Path) -> None:
     place(tmp_path, COPYING)
     with pytest.raises(UnusableError, match=r"shards\.json is older than the store of n1\.1\.1"):
         assignment(config, tmp_path).open_store(founded_store)
@@ -110,7 +110,7 @@ def test_founded_replica_does_not_follow_its_parent_again(config: ShardConfig, t
 
 @pytest.mark.parametrize(("recorded", "is_started"), [(OWN, False), (PARENT, True)], ids=["founded", "copy"])
 def test_founded_replica_is_started_once_the_layout_has_its_shard(
-    config: ShardConfig, tmp_path: Path, recorded: Membership, is_started: bool
+    config: ReplicaConfig, tmp_path: Path, recorded: Membership, is_started: bool
 ) -> None:
     replicas = DataReplicas(tmp_path, config)
     write_members(directory_of(tmp_path, NAME), recorded)
@@ -143,7 +143,7 @@ WITHOUT_N2 = Membership(CLUSTER, {NAME: "a:7801"}, {}, ("n2.1.1",))
     ],
 )
 async def test_retired_replica_is_deleted_only_if_the_map_has_the_same_shard(
-    config: ShardConfig, tmp_path: Path, shard_map: ShardMap, recorded: Membership, cause: str | None
+    config: ReplicaConfig, tmp_path: Path, shard_map: ShardMap, recorded: Membership, cause: str | None
 ) -> None:
     replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
     write_members(directory, recorded)
@@ -156,7 +156,7 @@ async def test_retired_replica_is_deleted_only_if_the_map_has_the_same_shard(
     assert [cause in line["cause"] for line in logs if line["log_level"] == "error"] == ([True] if cause else [])
 
 
-async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: ShardConfig, tmp_path: Path) -> None:
+async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: ReplicaConfig, tmp_path: Path) -> None:
     replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
     (directory / "members.json").mkdir()
     place(tmp_path, tasks.finished(CANCELLED))
@@ -174,7 +174,7 @@ async def is_kept_once_retired(replicas: DataReplicas, data: Path) -> bool:
 
 @pytest.mark.parametrize("content", [None, b"", b"\0" * 64, b'{"cluster": "clu', b"[]"])
 async def test_retired_replica_is_kept_if_its_membership_is_missing_or_damaged(
-    config: ShardConfig, tmp_path: Path, content: bytes | None
+    config: ReplicaConfig, tmp_path: Path, content: bytes | None
 ) -> None:
     replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
     (directory / STORE).mkdir()
@@ -187,7 +187,7 @@ async def test_retired_replica_is_kept_if_its_membership_is_missing_or_damaged(
 
 @pytest.mark.parametrize("history", ["new", "served", "emptied"])
 async def test_retired_replica_that_never_recorded_a_membership_is_deleted(
-    config: ShardConfig, tmp_path: Path, history: str
+    config: ReplicaConfig, tmp_path: Path, history: str
 ) -> None:
     replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
     directory.rmdir()
@@ -201,5 +201,5 @@ async def test_retired_replica_that_never_recorded_a_membership_is_deleted(
     assert await is_kept_once_retired(replicas, tmp_path) == (history == "served")
 
 
-async def test_retired_directory_without_a_store_is_deleted(config: ShardConfig, tmp_path: Path) -> None:
+async def test_retired_directory_without_a_store_is_deleted(config: ReplicaConfig, tmp_path: Path) -> None:
     assert not await is_kept_once_retired(DataReplicas(tmp_path, config), tmp_path)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.removal import shards_to_drain
 from trimaran.storage.records.shards import DataShard, ShardMap, Task

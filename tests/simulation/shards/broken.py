@@ -13,14 +13,14 @@ from tests.simulation.shards.plan import Fault, Plan, directed
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.replica import founding
-from trimaran.cluster.shard import ShardProcess
+from trimaran.cluster.replica.shards import founding
+from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.cluster.shards.change import ChangeRunner
 from trimaran.storage import placement
 from trimaran.storage.records.shards import Change, ShardMap, decode_placement
 
 _await_fence, _found, _submit = ChangeRunner._await_fence, founding._found, ShardRouter.submit
-_create_replica = ShardProcess._create_replica
+_create_replica = ReplicaProcess._create_replica
 
 
 class Variant(NamedTuple):
@@ -59,7 +59,7 @@ def _found_any_store(store: Any, name: str, cluster: str, shard_map: ShardMap) -
     return _found(store, name, cluster, replace(shard_map, shards={shard_of(name): shard}))
 
 
-def _create_with_new_clock(process: ShardProcess, *args: Any) -> Any:
+def _create_with_new_clock(process: ReplicaProcess, *args: Any) -> Any:
     process._inherited_clock = None
     return _create_replica(process, *args)
 
@@ -91,6 +91,6 @@ BROKEN = {
         {founding: {"_found": _found_any_store}}, directed("enable", *_REPLACED_STORE), NOTHING_LOST
     ),
     "forgets-cluster-clock": Variant(
-        {ShardProcess: {"_create_replica": _create_with_new_clock}}, directed("enable"), "a lease is exclusive"
+        {ReplicaProcess: {"_create_replica": _create_with_new_clock}}, directed("enable"), "a lease is exclusive"
     ),
 }

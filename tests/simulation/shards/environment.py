@@ -23,7 +23,7 @@ from tests.simulation.machines import SIDE_FILE_FUNCTIONS, Failed, SimulatedTime
 from tests.simulation.network import Socket
 from tests.simulation.shards.oracle import AGREE
 from tests.simulation.shards.world import World
-from trimaran.cluster import metrics, shard
+from trimaran.cluster import metrics, replica_process
 from trimaran.cluster.client import client
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.router import ShardRouter
@@ -34,8 +34,9 @@ from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica import assignment, founding, lifecycle, replica
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica import lifecycle, replica
+from trimaran.cluster.replica.shards import assignment, founding
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.runtime import garbage_collection, machine_clock, process
 from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.storage import machine
@@ -104,7 +105,7 @@ def _files(world: World) -> Patches:
         return getattr(disk(), name)(*args)
 
     return {
-        shard: {"DiskStore": open_store, "free_bytes": lambda directory: 1 << 40},
+        replica_process: {"DiskStore": open_store, "free_bytes": lambda directory: 1 << 40},
         lifecycle: {name: partial(call_disk, name) for name in SIDE_FILE_FUNCTIONS},
         assignment: {
             "read_layout": lambda data: world.present.machine.layout,
@@ -134,7 +135,7 @@ def _runtime(world: World) -> Patches:
         return int(vars(connection).setdefault("serial", next(serials)))
 
     return {
-        shard: {
+        replica_process: {
             "fail": fail,
             "Tuning": partial(Tuning, log_retention_s=world.plan.log_retention_s, snapshot_chunk_bytes=4096),
         },
@@ -175,7 +176,7 @@ def _observers(world: World) -> Patches:
         ControlClient: {"change_members": observed_change_members},
         founding: {"mark_initialized": observed_mark_initialized},
         replica: {"machine": SimpleNamespace(**{**vars(machine), "apply": apply})},
-        shard: {"Replica": type("Replica", (_ObservedReplica,), {"world": world})},
+        replica_process: {"Replica": type("Replica", (_ObservedReplica,), {"world": world})},
     }
 
 

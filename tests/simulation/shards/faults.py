@@ -13,7 +13,7 @@ from tests.simulation.shards.world import Node, NodeProcess, World
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.requests import TIMEOUT_MS, put_map
 from trimaran.storage.operations.queues import PutQueue

@@ -27,7 +27,7 @@ from trimaran.storage.operations.shards.operations import PutShardMap
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.placement import Routes, read_placement
-from trimaran.storage.queries.shard import clock_ms
+from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records.shards import Founding, ShardMap
 
 ONE_SHARD = "one shard serves a name"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.shards.procedures import Operator, run_procedure
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards import tasks
 from trimaran.storage.records.shards import ShardMap, Task
 

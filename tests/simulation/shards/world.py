@@ -1,6 +1,6 @@
 """Simulated nodes, each with a gateway, a replica of shard 0, and the replicas of data shards that its layout lists.
 
-The processes run the product's `ShardProcess`, `ShardRouter`, `Controller` and `Upkeep`. Only the supervisor is
+The processes run the product's `ReplicaProcess`, `ShardRouter`, `Controller` and `Upkeep`. Only the supervisor is
 modelled. `tests.simulation.shards.environment` replaces their clocks, sockets and files.
 """
 
@@ -24,13 +24,13 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import initial_identity
-from trimaran.cluster.replica.layout import Layout, socket_name
-from trimaran.cluster.replica.outdated_layout import predates_founding, reason_to_keep
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.shards.layout import Layout, socket_name
+from trimaran.cluster.replica.shards.outdated_layout import predates_founding, reason_to_keep
+from trimaran.cluster.replica_config import ReplicaConfig
+from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.cluster.runtime import supervisor
 from trimaran.cluster.runtime.process import exit_on_unhandled_error, forever
-from trimaran.cluster.shard import ShardProcess
-from trimaran.cluster.shard_config import ShardConfig
 from trimaran.cluster.shards.controller import Controller
 from trimaran.cluster.shards.upkeep import Upkeep
 
@@ -45,7 +45,7 @@ class NodeProcess(Process):
     """A replica, which has the replica's name, or a gateway."""
 
     machine: Node
-    shard: ShardProcess | None = None
+    shard: ReplicaProcess | None = None
     router: ShardRouter | None = None
     has_cluster_time = False
     """Whether any replica object of this process has known the cluster time."""
@@ -151,7 +151,7 @@ class World:
         if name not in node.disks:
             node.disks[name] = Disk(random.Random(self.rng.random()), COMMIT_S, SNAPSHOT_S)
             node.disks[name].save_chance = self.plan.checkpoint_chance
-        shard = process.shard = ShardProcess(_config(node, name))
+        shard = process.shard = ReplicaProcess(_config(node, name))
 
         def on_done(task: asyncio.Task[None]) -> None:
             error = task.exception()
@@ -248,9 +248,9 @@ def _settle(response: asyncio.Future[Any], result: object, error: Exception | No
         response.set_exception(error)
 
 
-def _config(machine: Node, replica: str) -> ShardConfig:
+def _config(machine: Node, replica: str) -> ReplicaConfig:
     node, shard = machine.name, shard_of(replica)
-    return ShardConfig(
+    return ReplicaConfig(
         parent=0,
         node=node,
         cluster=machine.identity.cluster,

@@ -72,7 +72,7 @@ from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.redrive import next_step
-from trimaran.storage.queries.shard import dead_lettered_count, next_timer_ms
+from trimaran.storage.queries.summary import dead_lettered_count, next_timer_ms
 from trimaran.storage.records import Placed, Routed
 
 ACCESS_KEYS_MAX, MERGED_MAX, RECEIVE_BYTES, LOOK_SEGMENTS_MAX, INDEXING_MAX = 3, 8, 60, 3, 4

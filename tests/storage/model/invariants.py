@@ -12,7 +12,7 @@ from trimaran.storage.base.protocols import Store
 from trimaran.storage.limits import KEY_BYTES
 from trimaran.storage.lookup import find_chunk, find_queue
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.queries.shard import clock_ms
+from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import Extras
 from trimaran.storage.rules import quotas
 from trimaran.storage.rules.filter_indexes import find_filter_index

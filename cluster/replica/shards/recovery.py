@@ -21,8 +21,8 @@ import msgspec
 from trimaran.cluster.forced_recoveries import TERM_GAP
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import node_of
-from trimaran.cluster.replica.layout import Layout
 from trimaran.cluster.replica.recovery import NotRecoverableError, Survivor, SurvivorShard, summarize
+from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.storage.placement import read_placement
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from trimaran.cluster.client.gathering import all_of, total_usage
+from trimaran.cluster.client.shards.gathering import all_of, total_usage
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, Outcome

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.replica.layout import Layout
+from trimaran.cluster.replica.shards.layout import Layout
 
 
 def is_own(membership: Membership, replica: str) -> bool:

@@ -2,7 +2,7 @@
 
 A node's replica of shard 0 copies the layout into `shards.json`. From that file the supervisor learns which other
 replicas to run, and those learn their peers. They can therefore start without a leader in shard 0. The file may be
-outdated. Its version decreases only if it is lost (`cluster.replica.outdated_layout`).
+outdated. Its version decreases only if it is lost (`cluster.replica.shards.outdated_layout`).
 """
 
 from __future__ import annotations

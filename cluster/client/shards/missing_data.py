@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from trimaran.cluster.client.diagnosis import READING_MAP
 from trimaran.cluster.client.outage import Outage
-from trimaran.cluster.client.rollout import settled_on
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.client.shards.rollout import settled_on
 from trimaran.cluster.raft.names import node_of
 
 FIND_LEADER_S = 5.0

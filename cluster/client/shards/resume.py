@@ -9,8 +9,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.gathering import all_of
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.shards.operations import GetPlacement, ShardPlacement

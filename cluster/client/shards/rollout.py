@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from trimaran.cluster.client.diagnosis import READING_MAP
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.client.shard_problems import settled_replicas
+from trimaran.cluster.client.shards.problems import settled_replicas
 from trimaran.cluster.raft.names import node_of
 
 LEADERLESS_TIMEOUT_S = 120.0

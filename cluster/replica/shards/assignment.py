@@ -11,12 +11,12 @@ from pathlib import Path
 import structlog
 
 from trimaran.cluster.raft.names import change_of, node_of, shard_of
-from trimaran.cluster.replica.founding import is_copy, is_fence_of, prepare_store
-from trimaran.cluster.replica.layout import FILE, Layout, read_layout, with_port, write_layout
-from trimaran.cluster.replica.outdated_layout import predates_founding
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.shards.founding import is_copy, is_fence_of, prepare_store
+from trimaran.cluster.replica.shards.layout import FILE, Layout, read_layout, with_port, write_layout
+from trimaran.cluster.replica.shards.outdated_layout import predates_founding
 from trimaran.cluster.replica.side_files import read_members, remove_side_files
-from trimaran.cluster.shard_config import ShardConfig
+from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.disk_store import DiskStore
 
@@ -31,7 +31,7 @@ _log = structlog.get_logger()
 class Assignment:
     """A replica's place in the cluster. It changes once in a process's life, when a copy becomes a new shard."""
 
-    def __init__(self, config: ShardConfig) -> None:
+    def __init__(self, config: ReplicaConfig) -> None:
         """Raises `UnusableError` if the layout does not list the replica, or is older than its shard."""
         self.name, self._directory = config.replica or config.node, Path(config.directory)
         self._data = self._directory.parent
@@ -101,7 +101,7 @@ class Assignment:
         return prepare_store(store, self.name, self.cluster, self._layout.shard_map)
 
     def open_store(self, open_directory: Callable[[], DiskStore]) -> DiskStore:
-        """Open the store. That of a data shard is prepared for its role (`cluster.replica.founding`).
+        """Open the store. That of a data shard is prepared for its role (`cluster.replica.shards.founding`).
 
         Raises `UnusableError` if the layout would make a founded store follow the parent shard again.
         """

@@ -7,7 +7,7 @@ import msgspec
 from trimaran.cluster.network.tls import TlsFiles
 
 
-class ShardConfig(msgspec.Struct, frozen=True):
+class ReplicaConfig(msgspec.Struct, frozen=True):
     """The configuration of a shard process.
 
     `socket` is the Unix socket for this node's gateways, and `listen` is the Raft address, or empty if there is none.
@@ -16,7 +16,7 @@ class ShardConfig(msgspec.Struct, frozen=True):
     that was derived from them.
 
     `replica` is the name of a data shard's replica, which takes its port, its peers and the cluster id from the node's
-    layout (`cluster.replica.layout`). `shard_ports` are the ports that the node offers for such replicas.
+    layout (`cluster.replica.shards.layout`). `shard_ports` are the ports that the node offers for such replicas.
     """
 
     parent: int

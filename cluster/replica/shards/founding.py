@@ -24,7 +24,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_initialized, mark_lost
-from trimaran.cluster.replica.outdated_layout import is_own
+from trimaran.cluster.replica.shards.outdated_layout import is_own
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry, encode_entry, encode_item
 from trimaran.storage.operations.shards.operations import EndSplit, Fence

@@ -1,0 +1,1 @@
+"""How the replicas of data shards are assigned, founded and recovered."""
