@@ -18,7 +18,7 @@ from pathlib import Path
 
 from trimaran.cli.bench.load import run
 from trimaran.cli.loadgen.connection import Connection
-from trimaran.cli.loadgen.load import Plan
+from trimaran.cli.loadgen.load import LoadPlan
 from trimaran.cli.local_cluster import LocalNode
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, print_line, print_table
@@ -69,7 +69,7 @@ def measure(node: LocalNode, scale: float) -> dict[str, float]:
             if time.monotonic() > until_s:
                 raise
             time.sleep(POLL_S)
-    plan = Plan(urls=[node.url], messages=int(20_000 * scale), connections=64, body_bytes=BODY_BYTES, queue="q")
+    plan = LoadPlan(urls=[node.url], messages=int(20_000 * scale), connections=64, body_bytes=BODY_BYTES, queue="q")
     loads: dict[str, tuple[int, Callable[[], object]]] = {
         "keep-alive": (plan.messages, lambda: run(plan, "publish")),
         "new connection per send": (

@@ -195,7 +195,7 @@ def run_state_machine(batch: int, singles: int, rounds: int) -> None:
     store, seq, now_ms = MemoryStore(), 0, NOW_MS
     block = encode_block([(b"x" * BODY, b"")] * batch)
 
-    def apply(operations: list[Operation], blocks: bytes = b"") -> machine.Result:
+    def apply(operations: list[Operation], blocks: bytes = b"") -> machine.EntryResult:
         nonlocal seq, now_ms
         now_ms += 10
         items = [encode_item(7, seq + number, each, blocks) for number, each in enumerate(operations, 1)]

@@ -28,7 +28,7 @@ import msgspec
 
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cli.bench.load import run
-from trimaran.cli.loadgen.load import Plan
+from trimaran.cli.loadgen.load import LoadPlan
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import print_line, print_table
 
@@ -122,9 +122,9 @@ def measure(nodes: list[Node], scale: float, report: Callable[[str], None]) -> d
     urls = [node.url for node in nodes]
     found: dict[str, Any] = {}
     sets = {
-        "single messages, 64 in flight": Plan(urls=urls, messages=int(20_000 * scale), connections=64),
-        "single messages, 512 in flight": Plan(urls=urls, messages=int(40_000 * scale), connections=512),
-        "batches of 256, 8 in flight": Plan(urls=urls, messages=int(200_000 * scale), batch=256, connections=8),
+        "single messages, 64 in flight": LoadPlan(urls=urls, messages=int(20_000 * scale), connections=64),
+        "single messages, 512 in flight": LoadPlan(urls=urls, messages=int(40_000 * scale), connections=512),
+        "batches of 256, 8 in flight": LoadPlan(urls=urls, messages=int(200_000 * scale), batch=256, connections=8),
     }
     for name, plan in sets.items():
         report(name)
@@ -136,7 +136,7 @@ def measure(nodes: list[Node], scale: float, report: Callable[[str], None]) -> d
     return found
 
 
-def _load(plan: Plan, workload: str) -> dict[str, Any]:
+def _load(plan: LoadPlan, workload: str) -> dict[str, Any]:
     client = Client(",".join(plan.urls))
     client.request("PUT", path_of("queue", plan.queue), {})
     results, verdict = run(plan, workload)
@@ -149,7 +149,7 @@ def _backlog(nodes: list[Node], waiting: int, report: Callable[[str], None]) -> 
     client = Client(nodes[0].url)
     client.request("PUT", path_of("queue", "bench"), {})
     empty = [node.shard_memory_mib() for node in nodes]
-    plan = Plan(urls=[node.url for node in nodes], messages=waiting, batch=256, connections=8)
+    plan = LoadPlan(urls=[node.url for node in nodes], messages=waiting, batch=256, connections=8)
     results, _ = run(plan, "publish")
     full = [node.shard_memory_mib() for node in nodes]
     report("killing and restarting each node")

@@ -35,7 +35,7 @@ from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
-from trimaran.cluster.replica.shards.assignment import SEALED_POLL_S, Assignment
+from trimaran.cluster.replica.shards.assignment import FENCED_POLL_S, Assignment
 from trimaran.cluster.replica.stub import EngineStub, RepairStub
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime import machine_clock
@@ -302,13 +302,13 @@ class ReplicaProcess:
         if report.leader not in (None, self._name) and self._stopping is not None and not self._stopping.done():
             self._stopping.set_result(None)
         if not self._scheduled:  # otherwise this tick has scheduled the next, which must remain a full one
-            decision_s = time.monotonic() + SEALED_POLL_S if report.sealed is not None else inf
+            decision_s = time.monotonic() + FENCED_POLL_S if report.fenced is not None else inf
             self._wake_at(min(self._lifecycle.next_wakeup(), self._gateways.next_wakeup(), decision_s))
 
     def _found_if_decided(self) -> None:
         """Turn this copy into a replica of the new shard, once the layout has the decision of its split."""
         assignment, copy = self._assignment, self._replica
-        if not assignment.is_founded_now(isinstance(copy, Replica) and copy.engine.is_sealed):
+        if not assignment.is_founded_now(isinstance(copy, Replica) and copy.engine.is_fenced):
             return
         _log.info("founding a shard", shard=assignment.shard, replicas=list(assignment.peers))
         self._handshake.change_shard(assignment.shard, assignment.peers)

@@ -111,7 +111,7 @@ class Applied(msgspec.Struct, frozen=True):
     encoded: bytes
 
 
-class Result(NamedTuple):
+class EntryResult(NamedTuple):
     """The result of applying an entry.
 
     `applied` has its operations in order. `more_ready` names the queues that may have more deliverable messages.
@@ -131,7 +131,7 @@ class Result(NamedTuple):
     """Whether the entry has changed the shard's placement or the shard map."""
 
 
-def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
+def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
     """Apply every operation of the entry at `index`, in order."""
     at_ms, items = decode_entry(entry)
     work = UnitOfWork(state, index, at_ms)
@@ -142,7 +142,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     if work.keys:
         idempotency.finish(work)
     work.finish()
-    return Result(
+    return EntryResult(
         applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted, work.is_placement_changed
     )
 

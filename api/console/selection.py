@@ -29,7 +29,7 @@ class Row(NamedTuple):
     note: str = ""
 
 
-class Result(NamedTuple):
+class ActionResult(NamedTuple):
     """The result for one message: "done", "failed", "unknown" or "not tried". `moved_to` is its new place."""
 
     message_id: int
@@ -80,23 +80,23 @@ async def confirm(visit: Visit, action: str) -> web.Response:
 
 async def perform(visit: Visit, action: str) -> web.Response:
     """Perform the confirmed steps, oldest message first, and report each result. A cluster error stops the rest."""
-    queue, results = visit.path_params["queue"], list[Result]()
+    queue, results = visit.path_params["queue"], list[ActionResult]()
     steps = sorted(_selected(visit).items())
     if not {step for _, step in steps} <= ({"delete"} if action == "delete" else {"redrive", "now"}):
         raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
     is_stopped = False
     for message_id, step in steps:
         if is_stopped:
-            results.append(Result(message_id, "not tried", "The cluster is unavailable."))
+            results.append(ActionResult(message_id, "not tried", "The cluster is unavailable."))
             continue
         try:
-            results.append(Result(message_id, "done", moved_to=await _perform(visit, queue, message_id, step)))
+            results.append(ActionResult(message_id, "done", moved_to=await _perform(visit, queue, message_id, step)))
         except Problem as problem:
-            results.append(Result(message_id, "failed", problem.document["detail"]))
+            results.append(ActionResult(message_id, "failed", problem.document["detail"]))
         except ClusterError as error:
             is_stopped = True
             status, note = ("unknown", _UNKNOWN) if error.outcome == "unknown" else ("failed", f"{error.detail}.")
-            results.append(Result(message_id, status, note))
+            results.append(ActionResult(message_id, status, note))
     return await visit.render("selection_result.html", queue=queue, action=action, results=results)
 
 

@@ -19,7 +19,7 @@ import asyncio
 from contextlib import suppress
 from itertools import islice
 
-from trimaran.api.stream.subscriptions import Subscription
+from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.presence import Consumer
@@ -48,7 +48,7 @@ class Departures:
         """The consumers that wait for the next sweep, by queue."""
         self._sweepers: dict[str, asyncio.Task[None]] = {}
 
-    def add(self, subscription: Subscription, *, ends_leases: bool) -> None:
+    def add(self, subscription: StreamSubscription, *, ends_leases: bool) -> None:
         """Start or restart the grace period for a subscription that has ended, if it asked for one."""
         consumer, grace_ms = subscription.consumer, subscription.return_after_ms
         if consumer is None or grace_ms is None or (consumer in self._pending and not ends_leases):

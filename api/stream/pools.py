@@ -31,7 +31,7 @@ from trimaran.api.native.receipts import new_token
 from trimaran.api.native.receive import delivered
 from trimaran.api.native.submit import submit_with
 from trimaran.api.stream.callers import Caller, retry_after_s
-from trimaran.api.stream.subscriptions import Subscription
+from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.levels import UNUSED_QUEUES_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
@@ -78,7 +78,7 @@ class Source(NamedTuple):
         return receive.queue, receive.lease_ms, receive.consumer, receive.filter_id, receive.one_per_group, *self[1:]
 
 
-def join_pool(caller: Caller, subscription: Subscription, source: Source, *, may_share: bool) -> None:
+def join_pool(caller: Caller, subscription: StreamSubscription, source: Source, *, may_share: bool) -> None:
     """Start the deliveries to a subscription."""
     key = source.key() if may_share else subscription
     pool = caller.pools.get(key)
@@ -98,8 +98,8 @@ class Pool:
 
     def __init__(self, caller: Caller, key: object, source: Source) -> None:
         self._caller, self._key, self._source = caller, key, source
-        self._members: set[Subscription] = set()
-        self._turns: OrderedDict[Subscription, None] = OrderedDict()
+        self._members: set[StreamSubscription] = set()
+        self._turns: OrderedDict[StreamSubscription, None] = OrderedDict()
         """The members that offer credit, in the order in which they get messages."""
         self._offered = self._requested = self._running = 0
         self._waiting: dict[asyncio.Task[Any], int] = {}
@@ -139,7 +139,7 @@ class Pool:
             member.end()
             member.channel.write("unsubscribed", member.id, problem)
 
-    def add(self, subscription: Subscription) -> None:
+    def add(self, subscription: StreamSubscription) -> None:
         """Add a member."""
         self._members.add(subscription)
         self._caller.subscriptions += 1
@@ -147,7 +147,7 @@ class Pool:
         subscription.pool = self
         subscription.change_credit(0)
 
-    def remove(self, subscription: Subscription) -> None:
+    def remove(self, subscription: StreamSubscription) -> None:
         """Remove a member. The pool ends with its last one."""
         self.offer(subscription, 0)
         self._members.remove(subscription)
@@ -157,7 +157,7 @@ class Pool:
         if not self._members:
             del self._caller.pools[self._key]
 
-    def offer(self, subscription: Subscription, credit: int) -> None:
+    def offer(self, subscription: StreamSubscription, credit: int) -> None:
         """Set the credit that a member offers, and start or cancel receives to match."""
         change, subscription.offered = credit - subscription.offered, credit
         self._offered += change
@@ -296,7 +296,7 @@ class Pool:
         `sizes` is None if the messages are one piece.
         """
         turns, dealt, share, left_in_round = self._turns, start, 0, 0
-        now_s, passed_over = time.monotonic(), list[Subscription]()
+        now_s, passed_over = time.monotonic(), list[StreamSubscription]()
         respond_by_s = now_s + self._respond_within_s
         while turns and dealt < len(messages):
             if not left_in_round:

@@ -22,7 +22,7 @@ from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.pools import PIECE_BYTES, Source, join_pool
-from trimaran.api.stream.subscriptions import Subscription
+from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -47,7 +47,7 @@ class Stream(Channel):
         self._streams, self.opened_s = streams, time.monotonic()
         self.address = reservation_of(request).address
         self.caller: Caller | None = None
-        self.subscriptions: dict[int, Subscription] = {}
+        self.subscriptions: dict[int, StreamSubscription] = {}
         self._upgrade: tuple[web.Request, Grant | None] | None = request, grant
         """The upgrade request, which is kept only until the stream is authenticated."""
 
@@ -130,12 +130,12 @@ class Stream(Channel):
         except (Problem, ClusterError) as error:
             self.write("error", frame.id, caller.refuse(SUBSCRIBE, error, time.monotonic()))
             return
-        subscription = Subscription(self, self.subscriptions, caller.client.announcer, frame.id, params.credit)
+        subscription = StreamSubscription(self, self.subscriptions, caller.client.announcer, frame.id, params.credit)
         self.begin_request(len(frame.body))
         caller.start(self._start_subscription(caller, subscription, frame.queue, params, len(frame.body)))
 
     async def _start_subscription(
-        self, caller: Caller, subscription: Subscription, queue: str, params: frames.SubscribeIn, body_bytes: int
+        self, caller: Caller, subscription: StreamSubscription, queue: str, params: frames.SubscribeIn, body_bytes: int
     ) -> None:
         started_s, form, response = time.monotonic(), self.encoding.form, {}
         if params.return_after_ms is not UNSET and not params.consumer:  # its leases are found by the name

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from trimaran.api.stream.pools import Pool
 
 
-class Subscription:
+class StreamSubscription:
     """One subscription of a stream. It has no `pool` until its queue has been found."""
 
     __slots__ = (
@@ -21,7 +21,12 @@ class Subscription:
     )
 
     def __init__(
-        self, channel: Channel, registry: dict[int, Subscription], announcer: Announcer, frame_id: int, credit: int
+        self,
+        channel: Channel,
+        registry: dict[int, StreamSubscription],
+        announcer: Announcer,
+        frame_id: int,
+        credit: int,
     ) -> None:
         """`registry` has the stream's subscriptions by id."""
         self.channel, self._registry, self.id, self.credit = channel, registry, frame_id, min(credit, CREDIT_MAX)

@@ -294,7 +294,7 @@ def _replay(store: DiskStore, entries: list[tuple[int, bytes]]) -> None:
     store.commit(store.last_index)
 
 
-def _apply(store: DiskStore, term: int, payload: bytes) -> machine.Result | None:
+def _apply(store: DiskStore, term: int, payload: bytes) -> machine.EntryResult | None:
     index, result = store.last_index + 1, None
     store.append(index, term, payload)
     if payload[0] == ENTRY_KIND:

@@ -50,7 +50,7 @@ RETRY_S = (1.0, 60.0)
 """Initial and maximum backoff after a failure. It doubles each time."""
 
 
-class Plan(NamedTuple):
+class BackupPlan(NamedTuple):
     """The interval between snapshots (0 for a single one), how long points are kept, and whether to follow the log."""
 
     every_ms: int = 0
@@ -86,7 +86,7 @@ class Writer:
         feed: Feed,
         destination: Destination,
         codec: Codec,
-        plan: Plan,
+        plan: BackupPlan,
         listener: Listener,
         check_space: SpaceCheck = no_check,
     ) -> None:

@@ -46,7 +46,7 @@ from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX
 from trimaran.storage.lookup import find_queue, spread
-from trimaran.storage.machine import Result
+from trimaran.storage.machine import EntryResult
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import (
     Forget,
@@ -308,7 +308,7 @@ class Leadership:
         """Whether another shard serves a queue. Receives from it are logged: only the log can refuse them safely."""
         return self._ownership is not None and not self._ownership.owns(queue)
 
-    def applied(self, index: int, term: int, result: Result) -> None:
+    def applied(self, index: int, term: int, result: EntryResult) -> None:
         """Respond to the requests in an applied entry, and to receives that were waiting for a queue that it
         deleted.
         """
@@ -329,7 +329,7 @@ class Leadership:
                 self._enqueue(request)
         self._reads.add_all(self.completion_waiters.pop_unless(lambda queue: not self._has_moved(queue)))
 
-    def _conclude(self, index: int, term: int, result: Result) -> None:
+    def _conclude(self, index: int, term: int, result: EntryResult) -> None:
         self.receives.applied(result.more_ready)
         if result.ended and self.completion_waiters:
             self._reads.add_all(self.completion_waiters.pop_completed(result.ended))

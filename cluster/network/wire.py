@@ -150,7 +150,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     has_old_idempotency_keys: whether idempotency records from before a store migration may still exist.
     checks: None until the node has published any. Release 0.1.0 never does.
     map_version: in shard 0, the version of the applied shard map.
-    sealed: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
+    fenced: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
     snapshot_error: the latest failure of the snapshot transfer that it is retrying, or None.
     store_state: None from releases up to 0.2.0. So is is_at_size_limit: whether a `shortage` is due to the store's
     size limit, and not to the disk.
@@ -180,7 +180,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     has_old_idempotency_keys: bool = False
     checks: SelfChecks | None = None
     map_version: int = 0
-    sealed: tuple[int, str] | None = None
+    fenced: tuple[int, str] | None = None
     snapshot_error: str | None = None
     store_state: StoreState | None = None
     is_at_size_limit: bool | None = None

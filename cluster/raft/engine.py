@@ -141,7 +141,7 @@ class Engine:
         """Handle a message that arrived on the current connection to `node`."""
         if node in self._conflicting or (node not in self._connected and node not in self.membership.members):
             return
-        if self._log.is_sealed and self._log.commit_index == self._journal.last_index:
+        if self._log.is_fenced and self._log.commit_index == self._journal.last_index:
             return  # the log is final, and not even a snapshot may replace it
         try:
             self._dispatch(node, message)
@@ -368,9 +368,9 @@ class Engine:
         return self._log.applied_index
 
     @property
-    def is_sealed(self) -> bool:
+    def is_fenced(self) -> bool:
         """Whether this copy has applied the entry after which it stops following."""
-        return self._log.is_sealed and self._log.applied_index == self._journal.last_index
+        return self._log.is_fenced and self._log.applied_index == self._journal.last_index
 
     @property
     def has_applied_own_term(self) -> bool:

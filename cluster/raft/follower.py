@@ -84,7 +84,7 @@ class FollowerRole:
         verified_index, part_end = prev_index + len(message.entries), 0
         if message.part is not None:
             verified_index, part_end = self._append_part(prev_index + 1, message.part)
-        if self._log.is_sealed and verified_index >= self._journal.last_index:
+        if self._log.is_fenced and verified_index >= self._journal.last_index:
             verified_index, part_end = self._journal.last_index, 0
         if verified_index:
             self._snapshots.stop()
@@ -109,7 +109,7 @@ class FollowerRole:
         for term, payload in entries:
             if index <= journal.last_index and log.lacks(index, term):
                 self._truncate(index)
-            if index > journal.last_index and not log.is_sealed:
+            if index > journal.last_index and not log.is_fenced:
                 if log.append(index, term, payload):
                     self._core.reload_voters()
                 self._trust.appended()

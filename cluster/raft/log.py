@@ -25,7 +25,7 @@ class Log:
         memberships: Memberships,
         is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
-        """`is_last_entry(payload)` recognises the entry that seals this log (`cluster.replica.shards.founding`)."""
+        """`is_last_entry(payload)` recognises the fence that ends this log (`cluster.replica.shards.founding`)."""
         self._host, self._monotonic, self._tuning = context.host, context.monotonic, context.tuning
         self.journal, self.memberships = journal, memberships
         self.commit_index = journal.committed_index
@@ -35,22 +35,22 @@ class Log:
         self._end_samples = deque([(self._monotonic(), journal.first_index)])
         """Samples of (time, next index to append) that cover the last `Tuning.log_retention_s`."""
         self._is_last_entry = is_last_entry
-        self.is_sealed = False
+        self.is_fenced = False
         """Whether no further entry may be appended, unless the last one is truncated."""
         if is_last_entry is not None and (last := journal.last_entry()) is not None:
-            self.is_sealed = is_last_entry(last.payload)
+            self.is_fenced = is_last_entry(last.payload)
 
     def append(self, index: int, term: int, payload: bytes) -> bool:
         """Append an entry. Return whether that changed the membership in effect."""
         self.journal.append(index, term, payload)
         if self._is_last_entry is not None:
-            self.is_sealed = self._is_last_entry(payload)
+            self.is_fenced = self._is_last_entry(payload)
         return self.memberships.appended(index, payload)
 
     def truncate(self, index: int) -> bool:
         """Delete the entries from `index` on. Return whether that changed the membership in effect."""
         self.journal.truncate(index)
-        self.is_sealed = False
+        self.is_fenced = False
         return self.memberships.truncated(index)
 
     def lacks(self, index: int, term: int) -> bool:

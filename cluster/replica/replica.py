@@ -540,7 +540,7 @@ class Replica:
             level_max=self._levels.level_max,
             has_old_idempotency_keys=self._migration.has_old_idempotency_keys(self.clock.now_ms()),
             map_version=self.shard_map.version,
-            sealed=(engine.last_index, engine.data_id) if engine.is_sealed else None,
+            fenced=(engine.last_index, engine.data_id) if engine.is_fenced else None,
             snapshot_error=engine.snapshot_error,
             store_state=store_state(engine, health.cause, self._staleness),
             is_at_size_limit=disk_space.size_limit is not None,

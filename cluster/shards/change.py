@@ -93,13 +93,13 @@ class ChangeRunner:
         """Wait until every new replica durably holds the log up to the fence. Raises `ChangeError`."""
         stores: dict[str, str] = {}
 
-        def are_sealed() -> bool:
+        def are_fenced() -> bool:
             for name, report in self._router.client_of(change.task.shard).reports().items():
-                if name in change.added and report.sealed is not None and report.sealed[0] == index:
-                    stores[name] = report.sealed[1]
+                if name in change.added and report.fenced is not None and report.fenced[0] == index:
+                    stores[name] = report.fenced[1]
             return len(stores) == len(change.added)
 
-        if not await _within(FENCE_S, are_sealed, POLL_S):
+        if not await _within(FENCE_S, are_fenced, POLL_S):
             late = ", ".join(node_of(name) for name in change.added if name not in stores)
             detail = f"The copies on {late} did not take over within {FENCE_S:.0f} s"
             raise ChangeError("node_unavailable", detail, "Nothing was moved. Check those nodes, and try again.")

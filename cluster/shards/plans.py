@@ -57,7 +57,7 @@ class Effect(NamedTuple):
     copied_bytes: int
 
 
-class Plan(NamedTuple):
+class ShardPlan(NamedTuple):
     """Tasks that were checked against the map of `version`, and the nodes that they drain."""
 
     version: int
@@ -66,7 +66,7 @@ class Plan(NamedTuple):
     notes: list[str]
 
 
-async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
+async def make_plan(router: ShardRouter, goal: Goal) -> ShardPlan:
     """Plan how to reach a goal, and change nothing. Raises `ChangeError` and `ClusterError`."""
     shard_map = await _idle_map(router)
     members = [node.name for node in router.status().nodes]
@@ -115,7 +115,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> Plan:
     notes += _fragility_notes(planner.tasks)
     if any(task.kind == "split" and task.shard for task in planner.tasks):
         notes += [LINKS_NOTE, *await _quota_notes(router, shard_map, planner.shard_map, families)]
-    return Plan(shard_map.version, effects, drained, notes)
+    return ShardPlan(shard_map.version, effects, drained, notes)
 
 
 async def _node_resources(router: ShardRouter, expected: Set[str], wait_s: float) -> dict[str, ResourcesResponse]:

@@ -20,7 +20,7 @@ from trimaran.cluster.backup.errors import StoppedError
 from trimaran.cluster.backup.feed import View
 from trimaran.cluster.backup.objects import Codec
 from trimaran.cluster.backup.restore import Restoration, restore
-from trimaran.cluster.backup.writer import Listener, Plan, Writer
+from trimaran.cluster.backup.writer import BackupPlan, Listener, Writer
 from trimaran.cluster.network.wire import (
     BackupRequest,
     BackupResponse,
@@ -100,17 +100,19 @@ class BackedUpCluster(DiskCluster):
 
     # --- backups ------------------------------------------------------------------------------------------------------
 
-    def writer(self, plan: Plan | None = None, destination: Destination | None = None, key: bytes | None = KEY, **more):
+    def writer(
+        self, plan: BackupPlan | None = None, destination: Destination | None = None, key: bytes | None = KEY, **more
+    ):
         """Start a new backup process. The replicas see the previous one disconnect."""
         self._steps = 0
         self._responses.clear()
         for replica in self.replicas.values():
             replica.forget_gateway("backup")
         listener = Listener(lambda point: None, self.warnings.append, lambda step, percent: None)
-        return Writer(self, destination or self.catalog.destination, Codec(key), plan or Plan(), listener, **more)
+        return Writer(self, destination or self.catalog.destination, Codec(key), plan or BackupPlan(), listener, **more)
 
     def back_up(self, **plan) -> Point:
-        return self.writer(Plan(**plan)).snapshot()
+        return self.writer(BackupPlan(**plan)).snapshot()
 
     def stop_writer_after(self, seconds: float) -> None:
         until_s = self.now_s + seconds

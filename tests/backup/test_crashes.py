@@ -11,14 +11,14 @@ from tests.backup.harness import ALONE, BackedUpCluster
 from tests.cluster.disk_cluster import STORE_BYTES
 from trimaran.cluster.backup import restore, snapshot, writer
 from trimaran.cluster.backup.destination import Directory
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.log import housekeeping
 from trimaran.storage.queries.summary import digest_of
 
-PLAN = Plan(every_ms=1500, keep_ms=6000, follows=True)
+PLAN = BackupPlan(every_ms=1500, keep_ms=6000, follows=True)
 
 
 class Killed(BaseException):

@@ -19,7 +19,7 @@ from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import BackupError
 from trimaran.cluster.backup.objects import KEY_PREFIX, Codec
 from trimaran.cluster.backup.prune import prune
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.cluster.replica import identity
 from trimaran.storage.database import snapshots
 from trimaran.storage.database.disk_store import DiskStore
@@ -35,7 +35,7 @@ def original(tmp_path_factory) -> Path:
     directory = tmp_path_factory.mktemp("original")
     for name, key in (("backups", KEY), ("plain", None)):
         with closing(BackedUpCluster(tmp_path_factory.mktemp("cluster"), "a")) as cluster:
-            plan = Plan(every_ms=60_000, follows=True)
+            plan = BackupPlan(every_ms=60_000, follows=True)
             process = cluster.serve("q").writer(plan, destination.Directory(directory / name), key)
             for number in range(4):
                 cluster.run(0.1)

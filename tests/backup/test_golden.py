@@ -13,7 +13,7 @@ from tests.backup.harness import KEY, BackedUpCluster, RestoredCluster, body
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.objects import FORMAT, Codec
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 
 GOLDEN = Path(__file__).parent / "golden"
 KEYS = {"encrypted": KEY, "plain": None}
@@ -22,7 +22,7 @@ KEYS = {"encrypted": KEY, "plain": None}
 def write(root: Path, key: bytes | None) -> None:
     """Write a full snapshot, an incremental one, and a log point."""
     with tempfile.TemporaryDirectory() as directory, closing(BackedUpCluster(Path(directory), "a")) as cluster:
-        process = cluster.serve("q").writer(Plan(every_ms=60_000, follows=True), Directory(root), key)
+        process = cluster.serve("q").writer(BackupPlan(every_ms=60_000, follows=True), Directory(root), key)
         cluster.produce("q", 3)
         process.snapshot()
         cluster.produce("q", 3)

@@ -8,11 +8,11 @@ from tests.backup.harness import restored_bodies
 from trimaran.cli.main import run
 from trimaran.cluster.backup import inventory, snapshot
 from trimaran.cluster.backup.errors import BackupError
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
-FOLLOW = Plan(every_ms=3_600_000, follows=True)
+FOLLOW = BackupPlan(every_ms=3_600_000, follows=True)
 
 
 def take_image(cluster):

@@ -8,13 +8,13 @@ import pytest
 from tests.backup.harness import BackedUpCluster, RestoredCluster, open_restored, restored_bodies
 from trimaran.cluster.backup import shard_reader, writer
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, StoppedError
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.settings import QueueSettings
 
-FOLLOW = Plan(every_ms=3_600_000, follows=True)
+FOLLOW = BackupPlan(every_ms=3_600_000, follows=True)
 
 
 @pytest.fixture(autouse=True)
@@ -168,7 +168,7 @@ def test_follow_continues_while_snapshots_fail(single, tmp_path):
 
     sent, single.on_step = [], stop_at_a_log_point
     with pytest.raises(StoppedError):
-        single.writer(Plan(every_ms=500, follows=True), check_space=fail_after_the_first).run()
+        single.writer(BackupPlan(every_ms=500, follows=True), check_space=fail_after_the_first).run()
     assert single.warnings == ["no space. Trying again in 1 s"]
     assert restored_bodies(tmp_path, single.catalog, newest(single)) == sent != []
 

@@ -15,7 +15,7 @@ from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import BackupError, PermanentError
 from trimaran.cluster.backup.objects import Codec
 from trimaran.cluster.backup.s3 import SMALL_BYTES, Bucket
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 
 STALL_TIMEOUT_S = 0.3
 
@@ -90,7 +90,7 @@ def test_s3_backups_are_incremental_pruned_and_restorable_despite_errors(single,
 
     server.fault = fail_each_request_once
     bucket = Bucket(url)
-    process = single.writer(Plan(keep_ms=0), bucket)
+    process = single.writer(BackupPlan(keep_ms=0), bucket)
     sent = single.produce("q", 3)
     process.snapshot()
     sent += single.produce("q", 3)

@@ -13,7 +13,7 @@ from tests.cluster.memory_cluster import STEP_S
 from trimaran.cli.main import run
 from trimaran.cluster.backup import cut, restore, writer
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.cluster.leader.holds import HOLD_S, Holds
 from trimaran.cluster.network.wire import BackupHoldRequest
 from trimaran.cluster.raft.membership import read_record
@@ -25,7 +25,7 @@ from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.placement import read_placement, read_shard_map
 from trimaran.storage.work.backup import find_restore
 
-FOLLOW = Plan(every_ms=3_600_000, follows=True)
+FOLLOW = BackupPlan(every_ms=3_600_000, follows=True)
 JOBS = 200
 BLOCK = encode_block([(b"job", b"")])
 

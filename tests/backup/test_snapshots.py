@@ -11,7 +11,7 @@ from trimaran.cluster.backup import shard_reader, snapshot, writer
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError, StoppedError
 from trimaran.cluster.backup.objects import Codec
-from trimaran.cluster.backup.writer import Plan
+from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.queues import GetQueue, PutQueue
@@ -221,7 +221,7 @@ def test_backup_of_an_older_release_fails_with_a_remedy(tmp_path):
         cluster.start()
         cluster.run(1.0)
         with pytest.raises(PermanentError, match="the release on a cannot serve backups: upgrade every node"):
-            cluster.writer(Plan(60_000)).run()
+            cluster.writer(BackupPlan(60_000)).run()
         assert cluster.asked == []
 
 
@@ -240,7 +240,7 @@ def test_scheduled_backup_outlasts_a_cluster_without_a_leader(single, monkeypatc
 
     single.on_step = restart_then_stop
     with pytest.raises(StoppedError):
-        single.writer(Plan(every_ms=2000)).run()
+        single.writer(BackupPlan(every_ms=2000)).run()
     (first_ms, every_ms), (second_ms, _) = single.recorded
     assert (every_ms, second_ms - first_ms) == (2000, pytest.approx(2000, abs=200))
     assert "Trying again in 1 s" in single.warnings[0]

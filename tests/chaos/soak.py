@@ -23,7 +23,7 @@ from benchmarks.sizes.traffic import GIB, MIB
 from tests.chaos.run import print_progress
 from tests.chaos.soak_backlog import CYCLES, STAGES, Backlog, judge
 from tests.processes.nodes import Cluster
-from trimaran.cli.loadgen.load import Bench, BenchError, Plan
+from trimaran.cli.loadgen.load import Bench, BenchError, LoadPlan
 from trimaran.cluster.election_log import ELECTION_STEPS
 
 QUEUE = "soak"
@@ -98,7 +98,7 @@ class Soak:
 
     async def _round(self, batch: int, messages: int) -> None:
         urls = [node.url for node in self._cluster.nodes.values()]
-        plan = Plan(
+        plan = LoadPlan(
             urls=urls, queue=QUEUE, messages=messages, batch=batch, connections=CONNECTIONS, seed=self.soaked.rounds
         )
         bench, soaked = Bench(plan), self.soaked

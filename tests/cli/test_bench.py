@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from trimaran.cli.loadgen import load as bench
-from trimaran.cli.loadgen.load import Bench, BenchError, Latency, Plan, Verdict, quantiles
+from trimaran.cli.loadgen.load import Bench, BenchError, Latency, LoadPlan, Verdict, quantiles
 
 MESSAGES = 60
 Break = Callable[["Queue", list[str]], list[str]]
@@ -61,8 +61,8 @@ async def served(queue: Queue) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-def plan(url: str) -> Plan:
-    return Plan(
+def plan(url: str) -> LoadPlan:
+    return LoadPlan(
         urls=[url], messages=MESSAGES, batch=3, receive_batch=7, body_bytes=64, connections=4, format="json", seed=5
     )
 
@@ -128,14 +128,14 @@ async def test_bench_counts_its_results() -> None:
 
 async def test_bench_stops_when_a_request_is_rejected() -> None:
     async with served(Queue()) as url:
-        run = Bench(Plan(urls=[url], queue="missing", messages=9, format="json"))
+        run = Bench(LoadPlan(urls=[url], queue="missing", messages=9, format="json"))
         with pytest.raises(BenchError, match="refused with 404"):
             await run.publish()
 
 
 async def test_bench_fails_over_to_another_node() -> None:
     async with served(Queue()) as url:
-        run = Bench(Plan(urls=["http://127.0.0.1:1", url], messages=20, format="json", connections=2))
+        run = Bench(LoadPlan(urls=["http://127.0.0.1:1", url], messages=20, format="json", connections=2))
         assert (await run.publish()).messages == 20
         assert (await run.consume()).messages == 20
         assert run.verdict().is_clean

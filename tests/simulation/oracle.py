@@ -209,7 +209,7 @@ class Oracle(Watch):
 
     # --- the rules ----------------------------------------------------------------------------------------------------
 
-    def applied(self, store: DiskStore, index: int, entry: bytes, result: machine.Result) -> None:
+    def applied(self, store: DiskStore, index: int, entry: bytes, result: machine.EntryResult) -> None:
         """Check an applied entry. The first replica to apply it feeds the model, and all others must agree."""
         self.levels.holds(store.name, store._process.machine.level_max, index - 1)
         digest = self.states.get(index)

@@ -130,7 +130,7 @@ def _is_founding(router: ShardRouter, replicas: list[ReplicaScrape]) -> bool:
         new = (each for each in replicas if each.shard == change.task.target)
         return any(each.status is None or each.status.leader is None for each in new)
     reports = router.client_of(change.task.shard).reports()
-    return any(reports[name].sealed is not None for name in router.own_replicas().keys() & reports.keys())
+    return any(reports[name].fenced is not None for name in router.own_replicas().keys() & reports.keys())
 
 
 async def _read_data_replica(name: str, client: ShardClient, timeout_ms: int) -> ReplicaScrape:

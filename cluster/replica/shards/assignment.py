@@ -20,7 +20,7 @@ from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.disk_store import DiskStore
 
-SEALED_POLL_S = 0.005
+FENCED_POLL_S = 0.005
 """Interval at which a copy that has reached the fence looks for the decision. Clients are waiting for it."""
 POLL_S = 0.5
 """Interval at which any other copy does, and at which a failed write of the layout is retried."""
@@ -122,10 +122,10 @@ class Assignment:
         shutil.rmtree(self._directory / STORE)
         return self.open_store(open_directory)
 
-    def is_founded_now(self, is_sealed: bool) -> bool:
+    def is_founded_now(self, is_fenced: bool) -> bool:
         """Check whether this copy's split has been decided. If so, take on the new shard and return True."""
         now_s = time.monotonic()
-        if not self.is_copy or (now_s < self._due_s and not is_sealed):
+        if not self.is_copy or (now_s < self._due_s and not is_fenced):
             return False
         self._due_s = now_s + POLL_S
         layout = read_layout(self._data)

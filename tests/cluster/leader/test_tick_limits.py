@@ -49,12 +49,12 @@ def cluster() -> MemoryCluster:
 
 
 @pytest.fixture
-def entries(monkeypatch: pytest.MonkeyPatch) -> list[machine.Result]:
+def entries(monkeypatch: pytest.MonkeyPatch) -> list[machine.EntryResult]:
     """Record the result of each applied entry."""
-    applied: list[machine.Result] = []
+    applied: list[machine.EntryResult] = []
     real = machine.apply
 
-    def apply(*arguments: object) -> machine.Result:
+    def apply(*arguments: object) -> machine.EntryResult:
         applied.append(real(*arguments))  # type: ignore[arg-type]
         return applied[-1]
 
@@ -67,7 +67,7 @@ def batch(count: int) -> bytes:
 
 
 def test_receives_woken_by_one_batch_are_spread_over_several_entries(
-    cluster: MemoryCluster, entries: list[machine.Result]
+    cluster: MemoryCluster, entries: list[machine.EntryResult]
 ) -> None:
     crowd = [cluster.ask(Receive("q", 1, 60_000, token, WAIT_MS)) for token in range(1, BATCH_MESSAGES_MAX + 1)]
     cluster.run(STEP_S)
@@ -78,7 +78,7 @@ def test_receives_woken_by_one_batch_are_spread_over_several_entries(
     assert max(len(entry.applied) for entry in entries) <= ENTRY_COST_MAX
 
 
-def test_costly_operations_fill_an_entry_sooner(cluster: MemoryCluster, entries: list[machine.Result]) -> None:
+def test_costly_operations_fill_an_entry_sooner(cluster: MemoryCluster, entries: list[machine.EntryResult]) -> None:
     keyed = [Run(1, Options(key=str(number))) for number in range(100)]
     requested = [cluster.ask(Send("q", 100, keyed), batch(100)) for _ in range(5)]
     cluster.run(1.0)
@@ -88,7 +88,7 @@ def test_costly_operations_fill_an_entry_sooner(cluster: MemoryCluster, entries:
 
 @pytest.mark.parametrize(("settle", "key", "together"), [(Ack, "", 5), (Ack, "k", 2), (Nack, "", 1)])
 def test_claim_cost_is_the_number_of_records_it_changes(
-    cluster: MemoryCluster, entries: list[machine.Result], settle: type[Ack | Nack], key: str, together: int
+    cluster: MemoryCluster, entries: list[machine.EntryResult], settle: type[Ack | Nack], key: str, together: int
 ) -> None:
     cluster.do(Send("q", 500, [Run(500, Options(key=key))]), batch(500))
     cluster.do(Receive("q", 500, 60_000, 1))
@@ -103,7 +103,9 @@ def scattered_claims(count: int) -> list[Claim]:
     return [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1) for number in range(count)]
 
 
-def test_scattered_acks_cost_more_than_neighbouring_ones(cluster: MemoryCluster, entries: list[machine.Result]) -> None:
+def test_scattered_acks_cost_more_than_neighbouring_ones(
+    cluster: MemoryCluster, entries: list[machine.EntryResult]
+) -> None:
     for claims, together in (([Claim(1, 1 + 2 * n, 1) for n in range(32)], 6), (scattered_claims(32), 2)):
         entries.clear()
         requested = [cluster.ask(Ack("q", claims)) for _ in range(6)]
@@ -164,7 +166,7 @@ def test_large_notes_are_returned_over_several_ticks(cluster: MemoryCluster, mon
 
 
 def test_leases_that_expire_together_are_processed_in_steps(
-    cluster: MemoryCluster, entries: list[machine.Result]
+    cluster: MemoryCluster, entries: list[machine.EntryResult]
 ) -> None:
     cluster.do(Send("q", BATCH_MESSAGES_MAX), batch(BATCH_MESSAGES_MAX))
     for token in range(1, BATCH_MESSAGES_MAX + 1):

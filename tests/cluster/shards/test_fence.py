@@ -87,11 +87,11 @@ def test_copy_appends_and_acknowledges_nothing_after_the_fence_even_after_a_rest
         harness.tick(("b", harness.append((1, 0), (1, "x"), (1, "fence"), (1, "y"), term=1, commit=2)))
         assert harness.log() == [(1, "x"), (1, "fence")]
         assert max(each.match_index for each in harness.got(AppendResponse)) == 3
-        assert not harness.engine.is_sealed, "the fence is not committed"
+        assert not harness.engine.is_fenced, "the fence is not committed"
         harness = copy(harness.store.crashed())
     for _ in range(2):
         harness.tick(("b", harness.append((3, 1), (1, "y"), (1, "z"), term=1, commit=5)))
-        assert (harness.engine.last_index, harness.engine.commit_index, harness.engine.is_sealed) == (3, 3, True)
+        assert (harness.engine.last_index, harness.engine.commit_index, harness.engine.is_fenced) == (3, 3, True)
         harness = copy(harness.store.crashed())
 
 
@@ -99,10 +99,10 @@ def test_copy_follows_again_if_a_new_leader_replaces_the_fence() -> None:
     harness = copy()
     harness.tick(("b", harness.append((1, 0), (1, "fence"), (1, "y"), term=1)))
     harness.tick(("c", harness.append((1, 0), (2, "x"), (2, "fence"), (2, "z"), term=2, commit=4)))
-    assert (harness.log(), harness.engine.is_sealed) == ([(2, "x"), (2, "fence")], True)
+    assert (harness.log(), harness.engine.is_fenced) == ([(2, "x"), (2, "fence")], True)
 
 
-def test_only_the_fence_of_its_own_change_seals_a_copy() -> None:
+def test_only_the_fence_of_its_own_change_ends_the_log_of_a_copy() -> None:
     entry = encode_entry(0, [encode_item(1, 1, Send("q", 1), BODY), encode_item(1, 2, Fence(2))])
     assert [is_fence_of(change)(entry) for change in (1, 2, 3)] == [False, True, False]
 

@@ -203,7 +203,7 @@ class Clients:
 
 
 _RACING_STEPS = frozenset(
-    ("start 3", "snapshot 3", "request Fence", "append Fence", "commit Fence", "sealed 1", "sealed 2", "sealed 3")
+    ("start 3", "snapshot 3", "request Fence", "append Fence", "commit Fence", "fenced 1", "fenced 2", "fenced 3")
 )
 
 

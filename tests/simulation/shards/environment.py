@@ -166,7 +166,7 @@ def _observers(world: World) -> Patches:
         world.oracle.founded(store.name, stored_data_id(store))
         world.steps.reach_nth("found", store.name)
 
-    def apply(state: DiskStore, index: int, entry: bytes) -> machine.Result:
+    def apply(state: DiskStore, index: int, entry: bytes) -> machine.EntryResult:
         result = machine.apply(state, index, entry)
         world.oracle.applied(state, index, result)
         return result
@@ -215,8 +215,8 @@ class _ObservedReplica(replica.Replica):
         world, engine, name = self.world, self.engine, self.name
         world.oracle.synced(name, engine.data_id, engine.last_index)
         world.present.has_cluster_time |= self.clock.anchored
-        if engine.is_sealed:
-            world.steps.reach_nth("sealed", name)
+        if engine.is_fenced:
+            world.steps.reach_nth("fenced", name)
         if engine.is_leader:
             world.oracle.leads(shard_of(name), engine.current_term, name)
             task = world.steps.task

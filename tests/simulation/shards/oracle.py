@@ -116,7 +116,7 @@ class Oracle:
         if store_id not in self._founders.get(name, ()):
             self.violate(NOTHING_LOST, f"{name} founds its shard with a store that the decision did not count on")
 
-    def applied(self, store: DiskStore, index: int, result: machine.Result) -> None:
+    def applied(self, store: DiskStore, index: int, result: machine.EntryResult) -> None:
         """Check an applied entry. The first replica to apply it feeds the models, and all others must agree."""
         shard = read_placement(store).shard
         if (shard, index) in self._states:

@@ -15,7 +15,7 @@ SETUPS = {"enable": (), "split": ("enable",), "move": ("enable",), "assign": ("e
 _COMMON_STEPS = ("commit map copying", "request map decided", "append map decided", "commit map decided")
 _COPY_STEPS = ("start 1", "append members 1", "snapshot 1")
 _FENCE_STEPS = ("request BeginSplit", "request Fence", "append Fence", "commit Fence", "request EndSplit of parent")
-_FOUNDING_STEPS = ("sealed 1", "sealed 3", "found 1", "found 2", "elected", "request remove 1")
+_FOUNDING_STEPS = ("fenced 1", "fenced 3", "found 1", "found 2", "elected", "request remove 1")
 _SPLIT_STEPS = (*_COMMON_STEPS, *_COPY_STEPS, *_FENCE_STEPS, *_FOUNDING_STEPS)
 _RANDOM_STEPS = {
     "enable": _SPLIT_STEPS,

@@ -3,7 +3,7 @@
     request X     the controller is about to send X, so it has the response to its previous request
     append X      the first replica has appended X, and has not synced it
     commit X      the first replica has applied X, and has not responded
-    start N       the process of the Nth new replica starts; likewise snapshot N (installed) and sealed N (at the fence)
+    start N       the process of the Nth new replica starts; likewise snapshot N (installed) and fenced N (at the fence)
     found N       the Nth copy is writing the first entries of the new shard, and has not synced them
     elected       the new shard has its first leader
 

@@ -19,10 +19,10 @@ SEEDS_MAX = 12
     [
         ("enable", "append map decided", "directory leader"),
         ("enable", "found 1", "learner"),
-        ("enable", "sealed 1", "learners"),
+        ("enable", "fenced 1", "learners"),
         ("enable", "commit Fence", "operator"),
         ("split", "commit Fence", "parent leader"),
-        ("split", "sealed 3", "controller"),
+        ("split", "fenced 3", "controller"),
         ("move", "append members 2", "parent leader"),
         ("assign", "request Fence", "controller"),
     ],
@@ -41,7 +41,7 @@ def test_changes_survive_random_faults(seed: int) -> None:
 
 
 def test_a_run_that_is_forked_at_its_step_equals_the_run_of_its_plan() -> None:
-    (plan, forked), (_, unharmed) = run_steps("enable", "learners", 0, only="sealed 2")
+    (plan, forked), (_, unharmed) = run_steps("enable", "learners", 0, only="fenced 2")
     assert forked == run_plan(plan)
     assert (forked.check, unharmed.check) == (None, None)
     assert forked.totals["faults: crash"] == 1

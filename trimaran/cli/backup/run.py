@@ -35,7 +35,7 @@ from trimaran.cluster.backup.connection import BackupConnection
 from trimaran.cluster.backup.errors import StoppedError
 from trimaran.cluster.backup.feed import Feed
 from trimaran.cluster.backup.space import protecting
-from trimaran.cluster.backup.writer import Listener, Plan, Writer
+from trimaran.cluster.backup.writer import BackupPlan, Listener, Writer
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.replica import identity
 from trimaran.cluster.runtime.process import configure_logging
@@ -82,7 +82,7 @@ def run(
         raise UsageError("--follow needs --every, the interval between the snapshots that the log builds on")
     if every is not None and not EVERY_MS[0] <= every <= EVERY_MS[1]:
         raise UsageError("--every must be between 1s and 366d")
-    plan, progress = Plan(every or 0, keep, follow), ProgressLines()
+    plan, progress = BackupPlan(every or 0, keep, follow), ProgressLines()
 
     def on_snapshot(point: Point) -> None:
         progress.reset()

@@ -12,7 +12,7 @@ from cyclopts import App, Parameter, validators
 
 from trimaran.cli.bench.failover import failover
 from trimaran.cli.bench.sqs import sqs
-from trimaran.cli.loadgen.load import NUMBER_BYTES, Bench, BenchError, Format, Plan, Progress, Result, Verdict
+from trimaran.cli.loadgen.load import NUMBER_BYTES, Bench, BenchError, Format, LoadPlan, LoadResult, Progress, Verdict
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -70,7 +70,7 @@ def load(
     Exit code 1: the check failed, or a request was rejected.
     """
     client, queue = Client(url), f"bench-{secrets.token_hex(4)}"
-    plan = Plan(
+    plan = LoadPlan(
         urls=client.urls,
         queue=queue,
         messages=messages,
@@ -97,14 +97,16 @@ def load(
     return Exit.DONE if verdict.is_clean else Exit.FAILED
 
 
-def run(plan: Plan, workload: str = "all", progress: Progress = lambda *_: None) -> tuple[list[Result], Verdict]:
+def run(
+    plan: LoadPlan, workload: str = "all", progress: Progress = lambda *_: None
+) -> tuple[list[LoadResult], Verdict]:
     """Run the workloads on an existing, empty queue. Raises `BenchError`.
 
     The workload "publish" leaves all messages in the queue, so the check counts them as lost.
     """
     import uvloop
 
-    async def work() -> tuple[list[Result], Verdict]:
+    async def work() -> tuple[list[LoadResult], Verdict]:
         load = Bench(plan, progress)
         try:
             results = []
@@ -122,7 +124,7 @@ def run(plan: Plan, workload: str = "all", progress: Progress = lambda *_: None)
         return runner.run(work())
 
 
-def show(plan: Plan, results: list[Result], verdict: Verdict) -> None:
+def show(plan: LoadPlan, results: list[LoadResult], verdict: Verdict) -> None:
     """Print the results as tables."""
     print_line(
         f"{plan.messages:,} messages of {plan.body_bytes:,} bytes, {plan.batch} in a send, {plan.receive_batch} in a "

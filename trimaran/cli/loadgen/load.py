@@ -36,7 +36,7 @@ class BenchError(Exception):
     """The cluster rejected a request that it should have accepted. The message has the response."""
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class LoadPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of a run. `connections` requests are in flight at a time, spread over `urls`."""
 
     urls: list[str]
@@ -70,7 +70,7 @@ class Latency(msgspec.Struct, frozen=True):
         return cls(*(round(1000 * each, 3) for each in quantiles(seconds, 0.5, 0.95, 0.99, 1.0)))
 
 
-class Result(msgspec.Struct, frozen=True):
+class LoadResult(msgspec.Struct, frozen=True):
     """One workload's results. `retries` counts the requests that failed and were sent again."""
 
     workload: str
@@ -127,7 +127,7 @@ class _Samples(dict[str, "array[float]"]):
 class Bodies:
     """The bodies of a run. Each begins with its sequence number, and the rest is generated from the run's seed."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: LoadPlan) -> None:
         self._count = 2 * plan.messages
         source, size = random.Random(plan.seed), max(0, plan.body_bytes - NUMBER_BYTES)
         raw = [source.randbytes(size) for _ in range(TAILS)]
@@ -150,7 +150,7 @@ class Bodies:
 class Bench:
     """One run against one queue, which must exist and be empty."""
 
-    def __init__(self, plan: Plan, progress: Progress = lambda *_: None) -> None:
+    def __init__(self, plan: LoadPlan, progress: Progress = lambda *_: None) -> None:
         self.plan = plan
         self._progress = progress
         self._bodies = Bodies(plan)
@@ -168,17 +168,17 @@ class Bench:
         self._twice = self._damaged = 0
         self._open: list[Connection | None] = [None] * max(2, plan.connections)
 
-    async def publish(self) -> Result:
+    async def publish(self) -> LoadResult:
         """Send everything."""
         numbers = range(self.plan.messages)
         return await self._run("publish", numbers, self._publishers(numbers, range(self.plan.connections)))
 
-    async def consume(self) -> Result:
+    async def consume(self) -> LoadResult:
         """Receive and ack everything that was published."""
         numbers = range(self.plan.messages)
         return await self._run("consume", numbers, self._consumers(numbers, range(self.plan.connections)))
 
-    async def stream(self) -> Result:
+    async def stream(self) -> LoadResult:
         """Send with one half of the connections and receive with the other."""
         numbers = range(self.plan.messages, 2 * self.plan.messages)
         middle = max(1, self.plan.connections // 2)
@@ -206,7 +206,7 @@ class Bench:
 
     async def _run(
         self, name: str, numbers: range, workers: Callable[[_Run], list[Coroutine[Any, Any, None]]]
-    ) -> Result:
+    ) -> LoadResult:
         run = _Run(name)
         began_s = run.progress_s
 
@@ -226,7 +226,7 @@ class Bench:
             reporter.cancel()
         self._progress(name, run.completed, len(numbers))
         seconds = run.progress_s - began_s
-        return Result(
+        return LoadResult(
             workload=name,
             messages=run.completed,
             seconds=round(seconds, 3),

@@ -36,7 +36,7 @@ NoWait = Annotated[bool, Parameter(help="Return once the change has started.")]
 
 @Parameter(name="*")
 @dataclass(frozen=True, kw_only=True)
-class Options:
+class ChangeOptions:
     """The flags of every command that plans a change."""
 
     dry_run: DryRun = False
@@ -46,10 +46,10 @@ class Options:
     json: Json = False
 
 
-DEFAULT_OPTIONS = Options()
+DEFAULT_OPTIONS = ChangeOptions()
 
 
-def change_shards(goal: dict[str, Any], options: Options, *, nothing_to_do: str, done: str = DONE) -> int:
+def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do: str, done: str = DONE) -> int:
     """Plan `goal`, which is a body for POST /v1/shards/plan, and carry it out. Raises `CommandError`."""
     client = Client(options.url)
     plan = client.request("POST", PLAN_PATH, goal, returns=PlanOut)
@@ -75,7 +75,7 @@ def change_shards(goal: dict[str, Any], options: Options, *, nothing_to_do: str,
     return Exit.DONE
 
 
-def _carry_out(client: Client, plan: PlanOut, options: Options) -> ShardChangeOut | None:
+def _carry_out(client: Client, plan: PlanOut, options: ChangeOptions) -> ShardChangeOut | None:
     sys.stdout.flush()  # in a pipe, the plan would otherwise appear after its progress
     if any(step["task"]["kind"] == "split" for step in plan["steps"]):
         confirm("A split cannot be undone.", yes=options.yes)

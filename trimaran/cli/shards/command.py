@@ -11,9 +11,9 @@ from trimaran.api.admin.shards.wording import describe_task
 from trimaran.api.responses import FamiliesOut, ShardChangeOut, ShardsOut
 from trimaran.cli.shards.change import (
     DEFAULT_OPTIONS,
+    ChangeOptions,
     DryRun,
     NoWait,
-    Options,
     change_shards,
     explaining_interrupt,
     raise_if_failed,
@@ -109,7 +109,7 @@ def families(
 def balance(
     *,
     shards: Annotated[int | None, Parameter(help="Number of shards. Default: enough to use all nodes evenly.")] = None,
-    options: Options = DEFAULT_OPTIONS,
+    options: ChangeOptions = DEFAULT_OPTIONS,
 ) -> int:
     """Measure the load for a few seconds, and spread it over all nodes by splitting shards and moving replicas.
 
@@ -125,7 +125,7 @@ def balance(
 
 
 @shards.command
-def enable(*, on: On = None, options: Options = DEFAULT_OPTIONS) -> int:
+def enable(*, on: On = None, options: ChangeOptions = DEFAULT_OPTIONS) -> int:
     """Move all queues to shard 1, so that only its nodes store them. This cannot be undone.
 
     The commands balance and split do this by themselves. Use enable to choose the nodes of shard 1.
@@ -139,7 +139,7 @@ def enable(*, on: On = None, options: Options = DEFAULT_OPTIONS) -> int:
 
 
 @shards.command
-def split(*patterns: Patterns, on: On = None, shard: Source = None, options: Options = DEFAULT_OPTIONS) -> int:
+def split(*patterns: Patterns, on: On = None, shard: Source = None, options: ChangeOptions = DEFAULT_OPTIONS) -> int:
     """Give some names to a new shard, with their messages. This cannot be undone.
 
     Names in different shards cannot be used together, for example in a transaction or as a dead-letter queue.
@@ -158,7 +158,7 @@ def assign(
     *patterns: Patterns,
     to: Annotated[int, Parameter(help="The shard that gets the names.")],
     shard: Source = None,
-    options: Options = DEFAULT_OPTIONS,
+    options: ChangeOptions = DEFAULT_OPTIONS,
 ) -> int:
     """Give unused names to an existing shard, so that queues with those names are created there.
 
@@ -177,7 +177,7 @@ def move(
     *,
     leaving: Annotated[str, Parameter(name="--from", help="The node that gives up its replica. It may be down.")],
     to: Annotated[str | None, Parameter(help="The node that gets the replica. Default: the emptiest.")] = None,
-    options: Options = DEFAULT_OPTIONS,
+    options: ChangeOptions = DEFAULT_OPTIONS,
 ) -> int:
     """Move one replica of a shard to another node. The old replica is deleted once the new one votes.
 
@@ -193,7 +193,10 @@ def move(
 
 
 def drain(
-    node: Annotated[str, Parameter(help="The node to empty. It may be down.")], /, *, options: Options = DEFAULT_OPTIONS
+    node: Annotated[str, Parameter(help="The node to empty. It may be down.")],
+    /,
+    *,
+    options: ChangeOptions = DEFAULT_OPTIONS,
 ) -> int:
     """Move all replicas of data shards off a node, so that it can be removed.
 
