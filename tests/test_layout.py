@@ -172,6 +172,12 @@ def test_subprocesses_do_not_import_from_the_current_directory() -> None:
     assert "PYTHONSAFEPATH=1" in (ROOT / "deploy/compose/Dockerfile").read_text()
 
 
+def test_levels_are_compared_with_named_constants() -> None:
+    number = re.compile(r"level\w*(\(\w*\))? (<|<=|>|>=) \d")
+    files = [*SOURCES, *(ROOT / "api/console").glob("*.html")]
+    assert not [str(path.relative_to(ROOT)) for path in files if number.search(path.read_text())]
+
+
 def test_nothing_is_unpickled() -> None:
     assert not [path for path in SOURCES if {"pickle", "marshal", "shelve"} & tops(path)]
 

@@ -48,7 +48,9 @@ def lengthen_leases(monkeypatch, from_level):
 
 def test_ungated_rule_change_is_caught_by_logs(monkeypatch, some_logs):
     lengthen_leases(monkeypatch, from_level=LEVEL)
-    with pytest.raises(AssertionError, match=r"(?s)entry 3: different outcomes after Receive.*work\.level >= N"):
+    with pytest.raises(
+        AssertionError, match=r"(?s)entry 3: different outcomes after Receive.*work\.level >= NEW_LEVEL"
+    ):
         logs.check(LEVEL, some_logs)
 
 

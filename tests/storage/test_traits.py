@@ -1,0 +1,83 @@
+"""Every operation declares its traits, and the released operations keep those that are rules or safeguards."""
+
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+
+from tests.golden import gates, schema
+from trimaran.cluster.client.shards.gathering import Gathering, RefusedError
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.entry import Change, Query
+from trimaran.storage.operations.queues import GetQueue, ListQueues, PurgeQueue
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.search import FindStuckMessages
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, check_traits
+from trimaran.storage.placement import Routes
+
+
+def commands(condition):
+    return {each.__name__ for each in get_args(Change) if condition(each.traits)}
+
+
+def test_paused_cluster_refuses_what_moves_or_expires_messages():
+    refused = {"Send", "Receive", "Publish", "Transaction", "RunTimers", "FireSchedule", "StepRedrive"}
+    assert commands(lambda traits: not traits.runs_while_paused) == refused
+
+
+def test_full_disk_accepts_what_drains_it():
+    draining = {"Receive", "Ack", "Nack", "Extend", "PurgeQueue", "DeleteQueue", "RunTimers", "Forget"}
+    assert draining <= commands(lambda traits: not traits.adds_data)
+    assert {"Send", "Publish", "PutQueue", "StartRedrive"} <= commands(lambda traits: traits.adds_data)
+
+
+def test_operation_without_traits_is_rejected():
+    class PinQueue(Command[Done], frozen=True, tag=1000):
+        queue: str
+
+    class PurgeMore(PurgeQueue, frozen=True, tag=1001):
+        """Inherited traits do not count."""
+
+    for kind in (PinQueue, PurgeMore):
+        with pytest.raises(TypeError, match=rf"{kind.__name__} has no traits\. Add traits = CommandTraits"):
+            check_traits(kind, CommandTraits)
+
+
+def test_command_with_the_traits_of_a_query_is_rejected():
+    class PinQueue(Command[Done], frozen=True, tag=1000):
+        traits = GetQueue.traits
+
+        queue: str
+
+    with pytest.raises(TypeError, match="PinQueue has no traits"):
+        check_traits(PinQueue, CommandTraits)
+
+
+@pytest.mark.parametrize(
+    ("scope", "message"),
+    [
+        (Scope.TOPIC, "has no field 'topic'"),
+        (Scope.ONE_SHARD, "must go to that resource's shard"),
+        (Scope.ALL_SHARDS, "would ignore the patterns of an access key"),
+    ],
+)
+def test_scope_that_does_not_fit_the_fields_is_rejected(scope, message):
+    class GetPin(Returns[Done], frozen=True, tag=1000):
+        traits = replace(ListQueues.traits, scope=scope)
+
+        queue: str
+
+    with pytest.raises(TypeError, match=message):
+        check_traits(GetPin, Traits)
+
+
+@pytest.mark.parametrize("kind", [each for each in get_args(Query) if each.traits.scope.spans_shards])
+async def test_query_that_spans_the_shards_has_a_merge(kind):
+    async def refuse(shard, query):
+        raise RefusedError(Refused("asked"))
+
+    query = gates.Examples(schema.Description())._struct(kind.__name__, {})
+    if kind is FindStuckMessages:
+        query = replace(query, queues=["a"])
+    with pytest.raises(RefusedError, match="asked"):
+        await Gathering([1], 0, Routes(()), refuse, refuse).answer(query)
