@@ -80,6 +80,7 @@ docs: $(VENV)/ready
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
 reference: $(VENV)/ready
+	$(BIN)/python -m docs.generate.responses
 	$(BIN)/python -m docs.generate
 
 test-terraform: $(VENV)/ready

@@ -1,8 +1,6 @@
-"""Rewrite every generated file."""
+"""Rewrite every generated page."""
 
-from docs.generate import responses
 from docs.generate.pages import DIRECTORY, PAGES, render
 
-responses.FILE.write_text(responses.render(), encoding="utf-8")
 for name in PAGES:
     (DIRECTORY / name).write_text(render(name), encoding="utf-8")

@@ -94,3 +94,7 @@ def _is_optional(record: _Record, field: types.Field) -> bool:
         return False
     has_default = field.default is not NODEFAULT or field.default_factory is not NODEFAULT
     return not (isinstance(record, types.StructType) and has_default and not record.cls.__struct_config__.omit_defaults)
+
+
+if __name__ == "__main__":  # a process of its own, because the pages import this file through the CLI
+    FILE.write_text(render(), encoding="utf-8")
