@@ -1,4 +1,4 @@
-"""The configuration of a shard process. It is a separate module so that the supervisor need not import the shard."""
+"""The configuration of a replica's process, in a separate module so that the supervisor stays small."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trimaran.cluster.network.tls import TlsFiles
 
 
 class ReplicaConfig(msgspec.Struct, frozen=True):
-    """The configuration of a shard process.
+    """The configuration of a replica's process.
 
     `socket` is the Unix socket for this node's gateways, and `listen` is the Raft address, or empty if there is none.
     `peers` are the configured replicas, including this one. They are the members until the log contains a membership

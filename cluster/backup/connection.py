@@ -120,10 +120,8 @@ class BackupConnection(ShardRouter):
         return client.attach(self.feed(shard))
 
     def _on_report(self, name: str, report: Report) -> None:
-        if self.layout.cluster not in (
-            "",
-            self.shard_0.links.cluster,
-        ):  # unlike a gateway, this process outlives its node
+        # Unlike a gateway, this process outlives its node.
+        if self.layout.cluster not in ("", self.shard_0.links.cluster):
             self._closing = asyncio.gather(*(client.close() for client in self.data_shards.values()))
             self.layout, self.data_shards = Layout(), {}
         super()._on_report(name, report)

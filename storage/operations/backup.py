@@ -94,7 +94,7 @@ class ResumeCluster(Command[Done], frozen=True, tag=123):
 
 
 class GetBackupStatus(Returns["BackupStatus"], frozen=True, tag=124):
-    """Read the records of the last backup and the last restore."""
+    """Read the records of the last backup and the last restore. They name no queue, so any key may observe them."""
 
     traits = Traits(BACKUP_LEVEL, Right.OBSERVE, Scope.ALL_SHARDS)
 

@@ -2,6 +2,8 @@
 
 No trait has a default, so a new operation cannot be let through by omission. A trait that depends on the values of an
 operation is refined by a property or method of `storage.operations.command.Returns`.
+
+Two field names are reserved: a gateway sets `patterns` and `owner` from the access key (`api.access.rights.Grant`).
 """
 
 from __future__ import annotations

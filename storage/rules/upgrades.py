@@ -18,9 +18,8 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
     # Reading `work.level` caches it before the record changes. An earlier raise in this entry is only in the record.
     level = max(work.level, read_level(work.state))
     if operation.level > level:
-        if (
-            level < UPGRADES_LEVEL and work.state.get(keys.SHARD_KEY) is not None
-        ):  # a new cluster has applied no entry yet
+        # A new cluster has applied no entry yet.
+        if level < UPGRADES_LEVEL and work.state.get(keys.SHARD_KEY) is not None:
             work.state.put(keys.UPGRADE_TIME_KEY, keys.u64(work.now_ms))
         level = operation.level
         work.state.put(keys.LEVEL_KEY, keys.u32(level))

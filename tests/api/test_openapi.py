@@ -148,7 +148,9 @@ def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None
         tails = [path, *("…/" + "/".join(parts[cut:]) for cut in range(2, len(parts)))]
         for method in methods:
             reported = [f"{method.upper()} {tail}" for tail in tails]
-            assert any(re.search(re.escape(each) + r"(?![\w/{-])", page) for each in reported), (method, path)
+            assert any(re.search(re.escape(each) + r"(?![\w/{-])", page) for each in reported), (
+                f"Describe {reported[0]} in docs/use/."
+            )
     for code in (
         "queue_not_found",
         "message_not_found",

@@ -67,7 +67,7 @@ def plan(url: str) -> LoadPlan:
     )
 
 
-async def load(queue: Queue) -> tuple[list[bench.Result], Verdict]:
+async def load(queue: Queue) -> tuple[list[bench.LoadResult], Verdict]:
     async with served(queue) as url:
         run = Bench(plan(url))
         results = [await run.publish(), await run.consume(), await run.stream()]

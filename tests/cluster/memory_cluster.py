@@ -83,7 +83,7 @@ class MemoryCluster:
             monotonic=lambda: self.now_s,
             wall_ms=lambda: round(START_MS + (self.now_s - 1000.0) * 1000) + self.wrong_ms[name],
             rng=random.Random(name),
-            scrub_counters=counters,
+            scrub_counters=counters or ScrubCounters(),
         )
         settings = ReplicaSettings(
             tuning=self.tuning,

@@ -12,7 +12,11 @@ import msgspec
 
 from trimaran.storage import limits, machine
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.queries.summary import digest_of
+
+try:
+    from trimaran.storage.queries.summary import digest_of
+except ImportError:  # its name up to release 0.2.0
+    from trimaran.storage.queries.shard import digest_of
 
 
 def results_of(script):

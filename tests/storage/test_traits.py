@@ -31,6 +31,12 @@ def test_full_disk_accepts_what_drains_it():
     assert {"Send", "Publish", "PutQueue", "StartRedrive"} <= commands(lambda traits: traits.adds_data)
 
 
+def test_every_operation_is_in_the_union_that_is_checked_and_decoded():
+    kinds = [*Returns.__subclasses__(), *Command.__subclasses__()]
+    defined = {each for each in kinds if each.__module__.startswith("trimaran.")} - {Command}
+    assert defined == set(get_args(Change | Query))
+
+
 def test_operation_without_traits_is_rejected():
     class PinQueue(Command[Done], frozen=True, tag=1000):
         queue: str
