@@ -1,6 +1,6 @@
 """The gateway's spans: one per request, and "waited in QUEUE" for the messages that it delivers.
 
-Tracing consists of a middleware and a subclass of the cluster client, so a gateway without tracing runs none of this.
+Tracing consists of a middleware and a subclass of the router, so a gateway without tracing runs none of this.
 Spans are created after the request ends, when it is known whether the client was authenticated and got its messages.
 """
 
@@ -93,7 +93,7 @@ _last_operation: ContextVar[_LastOperation] = ContextVar("last_operation")
 
 
 class TracingClient(ShardRouter):
-    """A cluster client that records each request's operation for its spans, whichever API it came through."""
+    """A router that records each request's operation for its spans, whichever API it came through."""
 
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int

@@ -168,7 +168,7 @@ class Pool:
         while change < 0 and self._waiting and self._requested > self._offered:
             task, count = self._waiting.popitem()
             self._requested -= count
-            task.cancel()  # the cluster client releases any messages that it has leased
+            task.cancel()  # the shard client releases any messages that it has leased
         if self._dealer is not None and not self._dealer.done():
             self._dealer.set_result(None)
         self._wake()
