@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import datetime
 import os
 import random
 import re
@@ -24,6 +23,8 @@ from tests.processes.nodes import eventually
 pytestmark = pytest.mark.processes
 
 SECONDS = 60
+SEED = "2026-12-28"
+"""Any text. It selects the first fault of each family. `make chaos` explores other seeds."""
 CHAOS = (sys.executable, "-m", "tests.chaos", "--runs", "1", "--nodes", "3", "--once")
 
 
@@ -86,10 +87,8 @@ def world() -> None:
 @pytest.mark.alone
 @pytest.mark.usefixtures("world")
 def test_chaos_run_with_faults_of_every_family() -> None:
-    """The date is the seed, and selects the first fault of each family. The run prints the seed at its start."""
-    seed = datetime.date.today().isoformat()
     ended = subprocess.run(
-        [*CHAOS, "--seconds", str(SECONDS), "--seed", seed],
+        [*CHAOS, "--seconds", str(SECONDS), "--seed", SEED],
         capture_output=True,
         text=True,
         timeout=6 * SECONDS,
