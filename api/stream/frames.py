@@ -42,7 +42,7 @@ _ECHO_CHARACTERS_MAX = 200
 FrameId = Annotated[int, msgspec.Meta(ge=0, le=2**53 - 1)]
 
 
-class SubscribeOptions(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+class RequestOptions(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """The equivalents of a request's HTTP headers."""
 
     idempotency_key: str | None = None
@@ -72,7 +72,7 @@ class Request(_Frame):
 
     name: str
     body: msgspec.Raw
-    options: SubscribeOptions | None = None
+    options: RequestOptions | None = None
 
 
 class Send(Request):

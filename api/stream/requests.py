@@ -18,7 +18,7 @@ from trimaran.api.stream.channel import Channel
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.rights import Need, Right
 
-_NO_OPTIONS = frames.SubscribeOptions()
+_NO_OPTIONS = frames.RequestOptions()
 
 
 class _Kind:
@@ -52,7 +52,7 @@ async def respond(
     frame_id: int,
     name: str,
     body: bytes,
-    options: frames.SubscribeOptions | None = None,
+    options: frames.RequestOptions | None = None,
 ) -> None:
     """Run a request that the channel counts as in flight, and write its response."""
     kind, options = KINDS[frame_type], options or _NO_OPTIONS
@@ -75,7 +75,7 @@ async def respond(
 
 
 async def _execute(
-    caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.SubscribeOptions
+    caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.RequestOptions
 ) -> object:
     kind.check_name(caller, name)
     if len(body) > (limit := min(caller.request_bytes_max, kind.in_json.encoded_bytes_max)):
