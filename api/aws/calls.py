@@ -19,6 +19,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Operation, OutcomeT
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.rights import Need
 
 
 class IdempotencyKey(NamedTuple):
@@ -73,6 +74,8 @@ class Call:
     submit: Submit
     submit_unmetered: Submit
     """Like `submit`, but not counted against request quotas: for the later operations of a request."""
+    require: Callable[[Need], None]
+    """Raises `AwsError` unless the client has this right. A request with only invalid entries submits nothing."""
     shared: SharedState
     base: Callable[[], str]
     trace: str | None = None

@@ -216,11 +216,14 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
     fingerprint = b"" if invocation is None else _digest(request, body)
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
     pauses = not request.app[SETTINGS].sqs_without_pauses
-    submit = _submit(request, grant, service, action)
-    unmetered = submit if grant.throttle is None else _submit(request, grant.without_throttle(), service, action)
+    submitter = Submitter(request.app, grant, access_errors(service, action))
+    submit_through = partial(_submit, request, grant, service, action)
+    submit = submit_through(submitter)
+    unmetered = submit if grant.throttle is None else submit_through(submitter.already_counted())
     return Call(
         submit,
         unmetered,
+        submitter.require,
         request.app[SHARED],
         partial(base_url, request),
         trace,
@@ -245,10 +248,9 @@ def _header(request: web.Request, name: str) -> str | None:
     return value
 
 
-def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Submit:
+def _submit(request: web.Request, grant: Grant, service: str, action: str, submitter: Submitter) -> Submit:
     """Build the function that submits this request's operations."""
     app, reservation = request.app, reservation_of(request)
-    submitter = Submitter(app, grant, access_errors(service, action))
 
     def submit(
         operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None

@@ -517,3 +517,22 @@ async def test_boto3_does_not_retry_client_errors(node: Gateway) -> None:
         await asyncio.to_thread(sqs.send_message, QueueUrl="http://a/0/jobs", MessageBody="\x00")
     assert raised.value.response["Error"]["Code"] == "InvalidMessageContents"
     assert raised.value.response["ResponseMetadata"]["RetryAttempts"] == 0
+
+
+@pytest.mark.parametrize(
+    ("action", "params"),
+    [
+        ("DeleteMessage", {"ReceiptHandle": "x"}),
+        ("DeleteMessageBatch", {"Entries": [{"Id": "a", "ReceiptHandle": "x"}]}),
+        ("ChangeMessageVisibility", {"ReceiptHandle": "x", "VisibilityTimeout": 1}),
+        ("ChangeMessageVisibilityBatch", {"Entries": [{"Id": "a", "ReceiptHandle": "x", "VisibilityTimeout": 1}]}),
+        ("SendMessageBatch", {"Entries": [{"Id": "a", "MessageBody": "\0"}]}),
+    ],
+)
+async def test_role_is_checked_before_receipt_handles_and_batch_entries(action, params):
+    async with keyed_gateway() as node:
+        await Caller(node, in_json=True)("CreateQueue", QueueName="mine")
+        make_key(node, "ADMINADMINADMIN0", SECRET, "admin")
+        make_key(node, KEY_ID, SECRET, "monitor")
+        caller = Caller(node, in_json=True, sign=True)
+        assert (await refused(caller, action, QueueUrl="mine", **params))[:2] == (403, "AccessDenied")

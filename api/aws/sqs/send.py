@@ -24,6 +24,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Options, Run
+from trimaran.storage.rights import Need, Right
 
 _, DELAY_S_MAX = INTEGERS["DelaySeconds"]
 _MS = 1000
@@ -92,6 +93,7 @@ def _ids_and_times(outcome: Sent) -> Iterator[tuple[int, int]]:
 async def send_message_batch(call: Call, request: shapes.SendMessageBatch) -> shapes.SentBatch:
     """Send up to ten messages. Each entry succeeds or fails individually."""
     queue = queue_of_url(request.queue_url)
+    call.require(Need(Right.SEND, queue))
     check_batch(request.entries, "SendMessageBatchRequestEntry")
     size = sum(size_of(entry) for entry in request.entries)
     if size > MESSAGE_BYTES_MAX:

@@ -16,6 +16,7 @@ from trimaran.storage.operations.messages import GetMessage
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
+from trimaran.storage.rights import Need, Right
 
 _MS = 1000
 
@@ -23,6 +24,7 @@ _MS = 1000
 async def delete_message(call: Call, request: shapes.DeleteMessage) -> None:
     """Delete a message."""
     queue = queue_of_url(request.queue_url)
+    call.require(Need(Right.RECEIVE, queue))
     handle = await _check_queue_and_handle(call, queue, request.receipt_handle)
     expired = await _delete(call, queue, [handle])
     if expired:
@@ -32,6 +34,7 @@ async def delete_message(call: Call, request: shapes.DeleteMessage) -> None:
 async def delete_message_batch(call: Call, request: shapes.DeleteMessageBatch) -> shapes.DeletedBatch:
     """Delete up to ten messages."""
     queue = queue_of_url(request.queue_url)
+    call.require(Need(Right.RECEIVE, queue))
     check_batch(request.entries, "DeleteMessageBatchRequestEntry")
     valid, failures = _split_valid(request.entries)
     expired = await _delete(call, queue, list(valid.values()))
@@ -68,6 +71,7 @@ async def _message_exists(call: Call, queue: str, handle: str) -> bool:
 async def change_message_visibility(call: Call, request: shapes.ChangeMessageVisibility) -> None:
     """Restart a message's visibility timeout with a new value. A value of 0 releases the message."""
     queue = queue_of_url(request.queue_url)
+    call.require(Need(Right.RECEIVE, queue))
     check_visibility(request.visibility_timeout)
     handle = await _check_queue_and_handle(call, queue, request.receipt_handle)
     if await _settle(call, [handle], _visibility_operation(queue, request.visibility_timeout)):
@@ -79,6 +83,7 @@ async def change_message_visibility_batch(
 ) -> shapes.ChangedBatch:
     """Change the visibility timeout of up to ten messages."""
     queue = queue_of_url(request.queue_url)
+    call.require(Need(Right.RECEIVE, queue))
     check_batch(request.entries, "ChangeMessageVisibilityBatchRequestEntry")
     valid, failures = _split_valid(request.entries)
     by_timeout: dict[int, list[str]] = {}
