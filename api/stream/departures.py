@@ -10,12 +10,14 @@ sweep at a time, for all consumers whose grace period has ended by then.
 
 After `unsubscribe` the leases stay, but the consumer still stops being the active one of a single-active queue.
 
-Whenever a step fails, the leases simply run to their end.
+The grace period starts again after an outage or an election, because no consumer can subscribe then. If this gateway is
+lost, the leases simply run to their end.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from itertools import islice
 
@@ -29,8 +31,10 @@ from trimaran.storage.operations.settle import SPANS_MAX, Extend
 
 TIMEOUT_MS = 2000
 """The timeout of each step. A step that waited for a leader would not leave the consumer any time to reconnect."""
-GRACE_PERIODS_MAX = 5
-"""The grace period starts again if the cluster was unavailable, because no consumer can subscribe then."""
+RETRY_S = 0.5
+"""The shortest grace period after an outage or an election."""
+STOP_WAIT_S = 5.0
+"""A stopping gateway waits for the grace periods that end within this time, and abandons the others."""
 SCANS_MAX = 100
 SWEEP_CONSUMERS_MAX = 1000
 
@@ -44,6 +48,8 @@ class Departures:
     def __init__(self, client: ShardRouter, pending_max: int) -> None:
         self._client, self._pending_max = client, pending_max
         self._pending: dict[Consumer, asyncio.Task[None]] = {}
+        self._returns_s: dict[Consumer, float] = {}
+        """When the first grace period ends, for the pending consumers whose leases are to end."""
         self._due: dict[str, Results] = {}
         """The consumers that wait for the next sweep, by queue."""
         self._sweepers: dict[str, asyncio.Task[None]] = {}
@@ -57,26 +63,39 @@ class Departures:
             earlier.cancel()
         if len(self._pending) < self._pending_max:
             self._pending[consumer] = asyncio.create_task(self._run(consumer, grace_ms, ends_leases=ends_leases))
+            if ends_leases:
+                self._returns_s[consumer] = time.monotonic() + grace_ms / 1000
 
-    def close(self) -> None:
-        """Abandon all grace periods, because the gateway is stopping."""
+    async def close(self, timeout_s: float) -> None:
+        """End the leases that are due soon, and abandon the others, because the gateway is stopping."""
+        until_s = time.monotonic() + STOP_WAIT_S
+        if due_soon := [self._pending[each] for each, at_s in self._returns_s.items() if at_s <= until_s]:
+            await asyncio.wait(due_soon, timeout=min(timeout_s, STOP_WAIT_S + TIMEOUT_MS / 1000))
+        self._pending_max = 0
         for task in [*self._pending.values(), *self._sweepers.values()]:
             task.cancel()
-        self._pending, self._due, self._sweepers = {}, {}, {}
+        self._pending, self._returns_s, self._due, self._sweepers = {}, {}, {}, {}
 
     async def _run(self, consumer: Consumer, grace_ms: int, *, ends_leases: bool) -> None:
-        for _ in range(GRACE_PERIODS_MAX):
-            leaders = self._leaders()
-            await asyncio.sleep(grace_ms / 1000)
-            if self._leaders() == leaders:
+        queue, grace_s = consumer[0], grace_ms / 1000
+        while True:
+            leaders = self._leaders(queue)
+            await asyncio.sleep(grace_s)
+            if self._leaders(queue) == leaders:
                 with suppress(ClusterError):
                     if consumer not in self._client.announcer and (not ends_leases or await self._end_leases(consumer)):
                         await self._client.submit(DeactivateConsumer(*consumer), timeout_ms=TIMEOUT_MS)
                     break
+            grace_s = max(grace_s, RETRY_S)
         del self._pending[consumer]
+        self._returns_s.pop(consumer, None)
 
-    def _leaders(self) -> list[tuple[str | None, int]]:
-        return [(shard.leader, shard.term) for shard in self._client.status().shards]
+    def _leaders(self, queue: str) -> list[tuple[str, int] | None]:
+        """Return the leader and the term of the shards that a subscription to this queue needs."""
+        client = self._client
+        shards = (0, client.routes.shard_of(queue)) if client.data_shards else (0,)
+        reports = [client.client_of(shard).leader_report() for shard in shards]
+        return [None if each is None else (each.node, each.term) for each in reports]
 
     def _end_leases(self, consumer: Consumer) -> asyncio.Future[bool]:
         """End a consumer's leases with the next sweep of its queue. The result is False if it is present."""

@@ -138,9 +138,11 @@ class Streams:
             stream.end_subscriptions()
 
     async def close(self) -> None:
-        """Refuse further requests, wait for those in flight, and close all streams."""
+        """Refuse further requests, wait for those in flight, close all streams, and return lost consumers' leases."""
         self.is_closing = True
-        self.departures.close()
+        await asyncio.gather(self._close_streams(), self.departures.close(self._settings.request_timeout_ms / 1000))
+
+    async def _close_streams(self) -> None:
         if self._checks is not None:
             self._checks.cancel()
         if self._tasks:

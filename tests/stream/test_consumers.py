@@ -9,10 +9,13 @@ from aiohttp import WSMsgType
 
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import ask, send
+from tests.shards.offline import OfflineRouter
 from tests.stream.peer import MSGPACK, bodies, connect, counts, receipts, streams_of, until
 from tests.stream.test_subscriptions import pools
 from trimaran.api.stream import channel
 from trimaran.api.stream import pools as pools_module
+from trimaran.api.stream.departures import Departures
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.search import FindAbandonedLeases
 
@@ -293,7 +296,7 @@ async def test_grace_period_starts_again_if_the_cluster_had_no_leader(node, monk
     await send(node, "jobs", "a")
     departures, seen = streams_of(node).departures, []
 
-    def leaders():
+    def leaders(queue):
         seen.append(len(node.client.asked))
         return [(None, 1)] if len(seen) == 1 else [("n1", 2)]
 
@@ -303,6 +306,42 @@ async def test_grace_period_starts_again_if_the_cluster_had_no_leader(node, monk
         await peer.messages(1, 1)
     await departed(node)
     assert (len(seen), len(set(seen)), await counts(node)) == (4, 1, (1, 0))
+
+
+async def test_leases_return_after_an_outage_of_many_grace_periods(node, monkeypatch):
+    monkeypatch.setattr("trimaran.api.stream.departures.RETRY_S", 0)
+    await send(node, "jobs", "a")
+    async with connect(node) as peer:
+        await peer.subscribe(1, "jobs", consumer="worker", lease_ms=600_000, return_after_ms=0)
+        await peer.messages(1, 1)
+        node.client.fails_with = ClusterError("not_done", "there is no leader")
+    await until(lambda: sum(isinstance(each, FindAbandonedLeases) for each in node.client.asked) > 50)
+    node.client.fails_with = None
+    await departed(node)
+    assert await counts(node) == (1, 0)
+
+
+@pytest.mark.parametrize(("grace_ms", "expected"), [(500, (1, 0)), (60_000, (0, 1))])
+async def test_stopping_gateway_returns_the_leases_whose_grace_period_ends_soon(node, grace_ms, expected):
+    await send(node, "jobs", "a")
+    async with connect(node) as peer:
+        await peer.subscribe(1, "jobs", consumer="worker", lease_ms=600_000, return_after_ms=grace_ms)
+        await peer.messages(1, 1)
+    await until(lambda: not streams_of(node).open)
+    await streams_of(node).close()
+    await expire(node, 1)
+    assert await counts(node) == expected
+
+
+@pytest.mark.parametrize("shard", range(4))
+async def test_grace_period_ignores_the_elections_of_unrelated_shards(shard):
+    router = OfflineRouter()
+    departures = Departures(router, 1)
+    before = departures._leaders("billing")
+    router.report_all(shard, term=99)
+    after = departures._leaders("billing")
+    await router.close()
+    assert (after != before) == (shard in (0, router.routes.shard_of("billing")))
 
 
 async def test_keyless_node_names_the_header_that_makes_a_client_look_like_a_browser(node):
