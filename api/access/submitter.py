@@ -1,13 +1,14 @@
 """The only path by which a client's operations reach the cluster, whichever protocol the client speaks.
 
 Each operation passes the same steps in the same order: rights, rate quotas, restriction to the key's queues, the
-idempotency key, the cluster, revocation of the key during a wait, and the memory budget for the response. A protocol
-supplies its errors and the digests of its idempotency keys.
+idempotency key, the cluster, the end of a lease or the revocation of the key during a wait, and the memory budget for
+the response. A protocol supplies its errors and the digests of its idempotency keys.
 """
 
 from __future__ import annotations
 
 import hashlib
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -19,6 +20,7 @@ from trimaran.api.access.audit import with_details
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import Grant
+from trimaran.api.http.late_deliveries import LEASE_S_MIN, replace_if_expired
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
@@ -132,7 +134,10 @@ class Submitter:
             operation = Keyed(*digests, operation, owner)  # type: ignore[arg-type]  # only commands have keys
         if grant.key is not None:  # later requests on a connection may skip authentication
             self._keys.uses.note(grant.key.id)
+        submitted_s = time.time() if type(plain) is Receive else None
         reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
+        if submitted_s is not None and time.time() - submitted_s > LEASE_S_MIN:
+            reply = await replace_if_expired(client, operation, reply, submitted_s, self._timeout_ms)
         if type(reply.outcome) is Refused:
             if key is not None and key.is_optional and reply.outcome.code in _KEY_NOT_STORED:
                 return await self._execute(reservation, plain, block, None, as_error)
