@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from tests.processes.nodes import eventually
 from trimaran.cluster.leader.cron import ScheduleError, parse_cron, unwrap_ranges
 from trimaran.tasks import App
 from trimaran.tasks.schedules import sync_schedules
@@ -104,3 +105,20 @@ async def test_tasks_with_similar_names_get_separate_schedules():
     async with InMemoryCluster(app_with(*names), worker=False) as client:
         await client.advance_time(3600)
         assert sorted(job.task for job in await client.enqueued()) == sorted(names)
+
+
+async def test_missing_schedule_is_restored_with_its_queue_and_a_newer_one_is_kept():
+    app = app_with("bills")
+    reports = app.task(name="reports", queue="reports", every=3600)(lambda: None)
+    async with InMemoryCluster(app) as client:
+        await (await reports.aenqueue()).result(timeout=20)
+        await sync_schedules(app_with("reports", queue="reports", every=60), client)
+        await client.schedule("tasks-bills").delete()
+        await client.queue("tasks").delete()
+
+        async def is_restored():
+            return len((await client.request("GET", "/v1/schedules"))["schedules"]) == 2
+
+        await eventually(is_restored, "the schedule is restored", 20)
+        await client.run_until_idle()
+        assert (await client.schedule("reports-reports").info())["every_ms"] == 60_000

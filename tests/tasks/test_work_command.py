@@ -433,6 +433,49 @@ async def test_application_that_cannot_be_loaded_ends_the_command(work, source, 
 
 
 @pytest.mark.parametrize(
+    ("file", "source"),
+    [
+        ("tasks.py", "int('eighty')"),
+        pytest.param("__init__.py", "int('eighty')", marks=extended),
+        pytest.param("__init__.py", "import missing_library", marks=extended),
+    ],
+)
+async def test_import_error_of_the_application_has_a_traceback(work, file, source):
+    (work.directory / "broken").mkdir()
+    (work.directory / "broken" / file).write_text(source)
+    work.start(target="broken.tasks", cwd=work.directory)
+    assert await work.exit_code() == 2
+    assert f'{file}", line 1' in work.log
+
+
+async def test_context_of_a_failure_hook_does_not_reach_the_next_job_of_a_task_process(work):
+    work.start("--concurrency", "1")
+    for _ in range(2):
+        with pytest.raises(TaskFailed, match="set by the start hook"):
+            await result(await unruly.fails_with_its_context.aenqueue())
+
+
+@extended
+async def test_required_start_hook_that_fails_costs_no_attempt_in_any_process(work):
+    outage, job = work.directory / "database is down", await unruly.quick.aenqueue()
+    outage.touch()
+    work.start()
+    await work.until(lambda: work.processes[-1].poll() or work.runs("quick"), "the worker has decided")
+    assert (work.processes[-1].poll(), await job.status()) == (1, "ready")
+    outage.unlink()
+    work.start()
+    pid = await result(job)
+    outage.touch()
+    apart = await unruly.measures.aenqueue("x")
+    await work.until(lambda: "outcome=postponed" in work.log, "the task process has not started")
+    os.kill(pid, signal.SIGTERM)
+    await work.until(lambda: "trying again" in work.log, "the replacement has not started")
+    outage.unlink()
+    await work.client.advance_time(10)
+    assert await result(apart) == 1
+
+
+@pytest.mark.parametrize(
     ("option", "value", "text"),
     [("--http", "9700", "give HOST:PORT"), ("--max-memory", "much", "not a size"), ("--lease", "10ms", "between 1s")],
 )

@@ -12,6 +12,7 @@ import pytest
 
 from tests.client.pages import read_page
 from tests.processes.nodes import eventually
+from trimaran import TrimaranError
 from trimaran.tasks import App, DeadLetter, TaskFailed, Worker, current_task
 from trimaran.tasks.runtime import suspects
 from trimaran.testing import InMemoryCluster
@@ -127,6 +128,44 @@ async def test_hooks_run_in_order_and_a_failing_hook_affects_nothing(app, caplog
         *["hook exits failed"] * 3,
         *["hook raises failed"] * 3,
     ]
+    assert sum("@app.on_start(required=True)" in line for line in caplog.messages) == 2
+
+
+async def test_required_start_hook_that_fails_ends_the_worker_before_any_job(app):
+    events = []
+
+    @app.on_start(required=True)
+    def connect():
+        raise ConnectionError
+
+    app.on_start(lambda: events.append("later hook"))
+    task = app.task(name="query")(lambda: events.append("job"))
+    async with InMemoryCluster(app, worker=False):
+        job = await task.aenqueue()
+        with pytest.raises(TrimaranError, match="required start hook connect failed"):
+            await asyncio.wait_for(Worker(app).run(), TIMEOUT_S)
+        assert (await job.status(), events) == ("ready", [])
+
+
+@pytest.mark.parametrize("how", ["thread", "coroutine", "workflow", "other worker"])
+async def test_waiting_for_a_job_of_the_same_worker_logs_one_warning(app, how, caplog):
+    child = app.task(name="child")(lambda: 7)
+
+    @app.task
+    async def parent():
+        if how == "thread":
+            return await asyncio.to_thread(lambda: child.enqueue().result())
+        if how == "other worker":
+            job = await child.using(queue="elsewhere").aenqueue()
+            await (await client.queue("elsewhere").receive_batch())[0].ack("7")
+        else:
+            job = await (app.chain(child) if how == "workflow" else child).aenqueue()
+        return await job.result()
+
+    async with InMemoryCluster(app) as client:
+        for _ in range(2):
+            assert await (await parent.aenqueue()).result(TIMEOUT_S) == 7
+    assert sum("keeps its slot" in line for line in caplog.messages) == (how != "other worker")
 
 
 async def test_hooks_of_the_workers_page_run(capsys):

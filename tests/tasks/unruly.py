@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
+from contextvars import ContextVar
 from pathlib import Path
 
 from trimaran.tasks import App, current_task
@@ -21,6 +22,7 @@ POLL_S = 0.02
 ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
 app = App(queues={name: {"attempts_max": ATTEMPTS, "backoff": None} for name in ("tasks", "steady")})
 leaked: list[bytes] = []
+setter: ContextVar[str] = ContextVar("setter")
 if os.environ.get("WORK_LOG_FORMAT"):
     logging.basicConfig(level=logging.INFO, format=os.environ["WORK_LOG_FORMAT"])
 if os.environ.get("WORK_IMPORT_ONCE"):  # Like an application that binds a port when it is imported.
@@ -52,6 +54,23 @@ def hold_the_gil(seconds: int) -> None:
 app.on_start(lambda: record("start"))
 app.on_stop(lambda: record("stop"))
 app.on_failure(lambda failure: record("failure", failure.id, failure.attempt))
+
+
+@app.on_start(required=True)
+async def connect() -> None:
+    if path("database is down").exists():
+        raise ConnectionError
+    setter.set("the start hook")
+
+
+@app.on_failure
+async def change_context(_: object) -> None:
+    setter.set("a failure hook")
+
+
+@app.task(timeout=600)
+def fails_with_its_context() -> None:
+    raise ValueError(f"set by {setter.get()}")
 
 
 @app.task

@@ -84,6 +84,8 @@ class App(Aliased):
         self.attempt_limits: dict[str, AttemptLimits] = {}
         """Internal: the limits of each queue, as last seen."""
         self.start_hooks: list[WorkerHook] = []
+        self.required_hooks: list[WorkerHook] = []
+        """Internal: the start hooks without which a worker must not take jobs."""
         self.stop_hooks: list[WorkerHook] = []
         self.failure_hooks: list[FailureHook] = []
         self._key, self._ca = key, ca
@@ -281,9 +283,22 @@ class App(Aliased):
         """Like `workflow`, but return an `AsyncWorkflowJob`."""
         return AsyncWorkflowJob(WorkflowRef(self, workflow_id))
 
-    def on_start(self, hook: W) -> W:
-        """Register a regular or `async` function that each worker calls before it runs its first task."""
+    @overload
+    def on_start(self, hook: W, *, required: bool = False) -> W: ...
+    @overload
+    def on_start(self, *, required: bool = False) -> Callable[[W], W]: ...
+    def on_start(self, hook: Any = None, *, required: bool = False) -> Any:
+        """Register a regular or `async` function that each worker calls before it runs its first task.
+
+        Args:
+            hook: The function, which takes no arguments.
+            required: Whether the worker fails to start if the function raises. By default it takes jobs anyway.
+        """
+        if hook is None:
+            return partial(self.on_start, required=required)
         self.start_hooks.append(hook)
+        if required:
+            self.required_hooks.append(hook)
         return hook
 
     def on_stop(self, hook: W) -> W:

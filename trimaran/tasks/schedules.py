@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from hashlib import sha256
 from typing import Any
 
@@ -45,6 +45,17 @@ async def sync_schedules(app: App, client: AsyncClient) -> None:
                 "start one worker with a key that has the manager role",
                 ", ".join(schedules),
             )
+
+
+async def restore_schedules(app: App, client: AsyncClient, queues: Sequence[str]) -> None:
+    """Create the missing schedules of these queues. Existing ones stay, as a newer release may have changed them."""
+    for name, schedule in _by_name(app).items():
+        if schedule.task.queue in queues:
+            try:
+                await client.schedule(name).info()
+            except NotFound:
+                await _put(client, name, schedule)
+                log.warning("schedule %s was missing, and has been created again", name)
 
 
 def _by_name(app: App) -> dict[str, TaskSchedule]:

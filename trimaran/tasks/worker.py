@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,13 +21,14 @@ from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App
-from trimaran.tasks.hooks import Failure
+from trimaran.tasks.deadlocks import watch_queues
+from trimaran.tasks.execution import Execution
 from trimaran.tasks.running import RunningTask as RunningTask
 from trimaran.tasks.running import current_task as current_task
 from trimaran.tasks.runtime import suspects
-from trimaran.tasks.runtime.reporting import call_hooks
+from trimaran.tasks.runtime.hook_calls import call_start_hooks, call_stop_hooks, conclude
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
-from trimaran.tasks.schedules import sync_schedules
+from trimaran.tasks.schedules import restore_schedules, sync_schedules
 
 CONCURRENCY = 10
 GRACE_S = 25.0
@@ -114,6 +116,7 @@ class Worker(Aliased):
 
         Raises:
             APIError: The cluster rejected the worker, for example because its access key lacks permission.
+            TrimaranError: A required start hook failed.
         """
         self._loop = asyncio.get_running_loop()
         async with self.app.create_client() as client:
@@ -139,7 +142,9 @@ class Worker(Aliased):
 
     async def _start(self, client: AsyncClient) -> None:
         """Create the queues and schedules, retrying until the cluster is available, and then start fetching."""
-        await call_hooks(self.app.start_hooks, self._runner.threads)
+        await call_start_hooks(self.app, self._runner.threads)
+        watch_queues(self._queues)
+        self._context = copy_context()  # Every job and failure hook starts from a copy of it.
         self._has_called_start_hooks = True
         while True:
             try:
@@ -178,7 +183,7 @@ class Worker(Aliased):
             await asyncio.wait(self._running, timeout=CANCEL_TIMEOUT_S)
         await self._prefetcher.close()
         if self._has_called_start_hooks:
-            await call_hooks(self.app.stop_hooks, self._runner.threads)
+            await call_stop_hooks(self.app, self._runner.threads)
         self._runner.threads.close()
 
     async def _wait_for_running(self, event: asyncio.Event, timeout_s: float | None) -> None:
@@ -213,7 +218,7 @@ class Worker(Aliased):
         self._spawn(self._process(message, is_suspect))
 
     def _spawn(self, work: Any) -> None:
-        task = self._loop.create_task(work)
+        task = self._loop.create_task(work, context=self._context.copy())
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
@@ -226,20 +231,31 @@ class Worker(Aliased):
             self.stop()
             return
         if isinstance(error, NotFound):
-            async with self.app.create_client() as client:
-                for name in self._queues:
-                    with suppress(TrimaranError):
-                        await self.app.create_queue(client.queue(name, str))
+            try:
+                await self._restore()
+            except Unavailable:  # Fetching would not notice that only the schedules are still missing.
+                self._on_fetched(error)
+                return
+            except TrimaranError as rejection:
+                log.warning("could not restore the schedules of periodic tasks: %s", rejection)
         await self._prefetcher.resume()
+
+    async def _restore(self) -> None:
+        """Create the queues and schedules that the cluster no longer has."""
+        async with self.app.create_client() as client:
+            for name in self._queues:
+                with suppress(TrimaranError):
+                    await self.app.create_queue(client.queue(name, str))
+            await restore_schedules(self.app, client, self._queues)
 
     async def _process(self, message: AsyncMessage[str], is_suspect: bool) -> None:
         """Run a message's task in the slot that the caller has reserved, and then call the failure hooks."""
         message.pending_acks = set()  # Ack in the background. Closing the client waits for it.
         try:
             if message.attempt == 1 or is_suspect:
-                failure = await self._execute(message, is_suspect=is_suspect)
+                execution = await self._execute(message, is_suspect=is_suspect)
             else:
-                failure = await self._execute_retry(message)
+                execution = await self._execute_retry(message)
         finally:
             self._busy -= 1
             if not (message.is_held and self._runner.is_interrupting):  # Otherwise closing the client releases it.
@@ -249,10 +265,10 @@ class Worker(Aliased):
             buffered = len(self._prefetcher.fetched)
             if buffered < ADJUST_EVERY or not buffered % ADJUST_EVERY:
                 await self._adjust_prefetch()
-        if failure is not None:
-            await call_hooks(self.app.failure_hooks, self._runner.threads, failure)
+        if execution is not None and execution.error is not None:
+            await conclude(self.app, execution, self._runner.threads, self._context)
 
-    async def _execute_retry(self, message: AsyncMessage[str]) -> Failure | None:
+    async def _execute_retry(self, message: AsyncMessage[str]) -> Execution | None:
         """Run a task that has been attempted before, with precautions if that attempt may have killed its worker."""
         suspicion = await suspects.suspicion(message)
         if suspicion != "worker":
@@ -264,9 +280,9 @@ class Worker(Aliased):
         await suspects.postpone(message)
         return None
 
-    async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Failure | None:
-        """Run a task and settle its message. Returns the argument for the failure hooks, if they are due."""
-        return (await self._runner.execute(message)).failure
+    async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Execution | None:
+        """Run a task and settle its message. Returns the execution, unless another process concludes it."""
+        return await self._runner.execute(message)
 
     async def _adjust_prefetch(self) -> None:
         """Set the prefetch limit from the recent completion rate: see `PREFETCH_WINDOW_S`."""

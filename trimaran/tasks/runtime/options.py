@@ -29,20 +29,26 @@ class WorkerOptions(NamedTuple):
     reload: bool = False
 
 
+class AppNotFound(ValueError):
+    """The target names no application. Unlike an error in the application's code, this needs no traceback."""
+
+
 def find_app(target: str) -> App:
-    """Import the application that `target` names. Raises `ValueError` if it is not found."""
+    """Import the application that `target` names. Raises `AppNotFound` if it is not found."""
     module_name, _, name = target.partition(":")
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
-        exists = find_spec(module_name) is not None
-    except (ModuleNotFoundError, ValueError):
+        exists = bool(module_name) and find_spec(module_name) is not None  # This imports the parent packages.
+    except ModuleNotFoundError as error:
+        if not f"{module_name}.".startswith(f"{error.name}."):
+            raise ValueError(f"cannot import {module_name}: {error}") from error
         exists = False
     if not exists:
-        raise ValueError(f"module {module_name} not found: give MODULE:APP, such as shop.tasks:app")
+        raise AppNotFound(f"module {module_name} not found: give MODULE:APP, such as shop.tasks:app")
     app = getattr(import_module(module_name), name or DEFAULT_NAME, None)
     if not isinstance(app, App):
-        raise ValueError(
+        raise AppNotFound(
             f"{name or DEFAULT_NAME} in {module_name} is not an App: give MODULE:APP, such as shop.tasks:app"
         )
     return app

@@ -1,20 +1,14 @@
-"""Reports a worker's events to the application: one log line for each attempt, and the hooks."""
+"""Reports each attempt in one log line."""
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 import json
 import logging
 import re
-from collections.abc import Callable, Iterable
-from functools import partial
-from typing import Any
 
 from trimaran.client.errors import DeadLetter
 from trimaran.client.messages import describe_error
 from trimaran.tasks.execution import Execution
-from trimaran.tasks.runtime.threads import Threads
 from trimaran.tasks.workflows.plan import CONTROL_TASK
 
 LEVELS = {
@@ -63,30 +57,3 @@ def metric_name(execution: Execution) -> str:
 def _quote(text: str) -> str:
     """Quote and escape text from a message or an exception, so that it cannot forge a field or a line."""
     return text if _is_word(text) else json.dumps(text[:TEXT_CHARACTERS_MAX])
-
-
-async def call_hooks(hooks: Iterable[Callable[..., Any]], threads: Threads, *arguments: Any) -> None:
-    """Call hooks in order, regular functions in a thread. A hook's error is logged, and does not affect the others."""
-    for hook in hooks:
-        try:
-            if inspect.iscoroutinefunction(hook):
-                await hook(*arguments)
-            elif inspect.isawaitable(result := await threads.submit(partial(_call_blocking, hook, arguments))):
-                await result
-        except BaseException as error:
-            task = asyncio.current_task()
-            if task is None or (isinstance(error, asyncio.CancelledError) and task.cancelling()):
-                raise
-            _log_hook_error(hook)
-
-
-def _call_blocking(hook: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-    try:
-        return hook(*arguments)
-    except BaseException:
-        _log_hook_error(hook)
-        return None
-
-
-def _log_hook_error(hook: Callable[..., Any]) -> None:
-    log.exception("hook %s failed", getattr(hook, "__name__", type(hook).__name__))

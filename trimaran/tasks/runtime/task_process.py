@@ -15,14 +15,17 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from typing import Any
 
 from trimaran.client.errors import RetryLater
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App
+from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.runtime import logs
+from trimaran.tasks.runtime.hook_calls import StartHookFailed, call_start_hooks, call_stop_hooks, conclude
 from trimaran.tasks.runtime.journal import JournalWriter
 from trimaran.tasks.runtime.options import WorkerOptions, find_app
 from trimaran.tasks.runtime.processes import (
@@ -36,7 +39,7 @@ from trimaran.tasks.runtime.processes import (
     kill_group,
     run_loop,
 )
-from trimaran.tasks.runtime.reporting import call_hooks, metric_name
+from trimaran.tasks.runtime.reporting import metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
 from trimaran.tasks.runtime.suspects import PROCESS_ENDED
 
@@ -206,7 +209,12 @@ async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
     requests: asyncio.Queue[Event] = asyncio.Queue()
     parent.listen(requests.put_nowait, lambda: kill_group(os.getpid()))
     runner, tasks = _Runner(app, parent), 0
-    await call_hooks(app.start_hooks, runner.threads)
+    try:
+        await call_start_hooks(app, runner.threads)
+    except StartHookFailed as error:
+        log.error("%s", error)
+        exit_now(1)
+    watch_queues(options.queues or app.queue_names)
     async with app.create_client() as client:
         client.leases.is_shared = True
         parent.send("ready")
@@ -214,12 +222,11 @@ async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
             _, queue, raw, lease_ms = request
             message = AsyncMessage(client.queue(queue, str), raw, lease_ms)
             execution = await asyncio.create_task(runner.execute(message))
-            if failure := execution.failure:
-                await call_hooks(app.failure_hooks, runner.threads, failure)
+            await conclude(app, execution, runner.threads, copy_context())
             tasks += 1
             is_reusable = not (runner.threads.running or is_worn_out(options, tasks))
             parent.send("ended", metric_name(execution), execution.outcome, runner.duration_s, is_reusable)
-    await call_hooks(app.stop_hooks, runner.threads)
+    await call_stop_hooks(app, runner.threads)
     if runner.threads.running:  # A cancelled function is still running.
         with suppress(Exception):
             await app.close()

@@ -22,6 +22,7 @@ import math
 import os
 import signal
 import time
+import traceback
 from collections.abc import Awaitable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
@@ -33,12 +34,12 @@ from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavaila
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
-from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.runtime import logs
+from trimaran.tasks.runtime.hook_calls import StartHookFailed, conclude
 from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal, JournalWriter
 from trimaran.tasks.runtime.monitoring import Stats
-from trimaran.tasks.runtime.options import WorkerOptions, find_app
+from trimaran.tasks.runtime.options import AppNotFound, WorkerOptions, find_app
 from trimaran.tasks.runtime.processes import Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
 from trimaran.tasks.runtime.reporting import log_attempt, metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
@@ -197,7 +198,7 @@ class SupervisedWorker(Worker):
                 break
         super()._on_fetched(error)
 
-    async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Failure | None:
+    async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Execution | None:
         self._journal.start(message)
         if self._started >= self._tasks_max:
             self.retire("max_tasks")
@@ -207,21 +208,22 @@ class SupervisedWorker(Worker):
             if not is_suspect:
                 execution = await self._runner.execute(message)
                 if message not in self._runner.inconclusive:
-                    return None if execution.error is None else execution.failure
+                    return execution
                 self._runner.inconclusive.remove(message)
                 message.queue.client.leases.recheck(message)
+                await conclude(self.app, execution, self._runner.threads, self._context)
             return await self._execute_apart(message, is_suspect=True)
         finally:
             self._journal.finish(message)
 
-    async def _execute_apart(self, message: AsyncMessage[str], *, is_suspect: bool) -> Failure | None:
+    async def _execute_apart(self, message: AsyncMessage[str], *, is_suspect: bool) -> Execution | None:
         """Run a task in a task process. That process calls the failure hooks itself, unless it dies."""
         async with AsyncExitStack() as stack:
             if is_suspect:
                 await stack.enter_async_context(self._suspect_slots)
             result, duration_s = await self._task_processes.run(message)
         if isinstance(result, Exception):
-            return (await self._runner.execute(message, result, duration_s)).failure
+            return await self._runner.execute(message, result, duration_s)
         if result is None:
             self._runner.count(name if (name := _name_of(message)) in self.app.tasks else "", "interrupted", duration_s)
         else:
@@ -243,6 +245,8 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
     try:
         app = find_app(options.target)
     except (ValueError, TrimaranError) as error:
+        if not isinstance(error, AppNotFound):
+            traceback.print_exc()
         parent.send("failed", isinstance(error, ValueError), str(error))
         return
     logs.set_levels(options.log_level)
@@ -285,6 +289,9 @@ async def _work(parent: Parent, worker: SupervisedWorker) -> None:
     heartbeats.add_done_callback(on_heartbeats_end)
     try:
         await worker.run()
+    except StartHookFailed as error:  # The cause may pass, so this must not stop the other processes as "failed" does.
+        log.error("%s", error)
+        exit_now(1)
     except TrimaranError as error:
         parent.send("failed", False, str(error))
     heartbeats.remove_done_callback(on_heartbeats_end)

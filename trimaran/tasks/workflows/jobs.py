@@ -13,6 +13,7 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
+from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.jobs import Clients
 from trimaran.tasks.signature import NoResult
 from trimaran.tasks.status import FORGOTTEN, PENDING, JobState, Status, observe, wait_until_ended
@@ -45,6 +46,7 @@ class WorkflowRef:
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
         """See `WorkflowJob.result`."""
+        check_wait(self._queues, timeout)
         state = await wait_until_ended(partial(self._follow, client), timeout)
         try:
             return results.read(results.from_note(state.result_note("workflow")), self.app.tasks)
