@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -20,12 +21,14 @@ from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
+from trimaran.tasks.redefinition import Origin, current_origin, has_same_global_name
 from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
 from trimaran.tasks.sending import send_batch, send_call
 from trimaran.tasks.signature import CallBody
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.timing import schedule_times
-from trimaran.tasks.workflows.builder import Workflow
+from trimaran.tasks.unique import Collisions
+from trimaran.tasks.workflows.builder import Member, Workflow
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, WorkflowRef
 
 P = ParamSpec("P")
@@ -38,6 +41,7 @@ DEFAULT_QUEUE_SETTINGS: Settings = {
     "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 600_000, "jitter_percent": 20},
 }
 """Default settings for new task queues. They stop a task that always fails from being retried forever."""
+log = logging.getLogger("trimaran")
 
 
 @dataclass
@@ -61,6 +65,10 @@ class App(Aliased):
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
         enqueue_timeout: How long enqueuing may block while the cluster is down, before it raises `Unavailable`. By
             default, it retries for a minute.
+        unique_per_task: Whether the key of a `unique` job is stored as `TASK:KEY`, so that jobs of different tasks
+            never collapse. By default, all tasks of a queue share their keys.
+        strict_names: Whether registering a function's name twice raises `ValueError`. By default, the second task
+            replaces the first, with a warning. A module or a notebook cell can always be run again.
     """
 
     def __init__(
@@ -73,11 +81,15 @@ class App(Aliased):
         queues: Mapping[str, Settings] | None = None,
         middleware: Sequence[Middleware] = (),
         enqueue_timeout: Duration | None = None,
+        unique_per_task: bool = False,
+        strict_names: bool = False,
     ) -> None:
         self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000
         if self.enqueue_timeout_s is not None and self.enqueue_timeout_s <= 0:
             raise ValueError(f"enqueue_timeout must be positive, not {enqueue_timeout!r}")
         self.queue, self.queues = queue, dict(queues or {})
+        self.unique_per_task, self._strict_names = unique_per_task, strict_names
+        self._origins: dict[str, Origin] = {}
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
         self.schedules: list[TaskSchedule] = []
@@ -94,6 +106,8 @@ class App(Aliased):
     def connect(self, urls: str | None) -> None:
         """Point the application at another cluster. Existing jobs use that cluster too."""
         self.urls = urls
+        self.collisions = Collisions()
+        """Internal: detects unique keys that several tasks use."""
         self.client = Client(urls, key=self._key, ca=self._ca, retry_timeout=self._retry_timeout_s)
         self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None, None]]]
         self._clients = WeakKeyDictionary()
@@ -203,8 +217,10 @@ class App(Aliased):
         return decorate if function is None else decorate(function)
 
     def _register(self, task: Task[Any, Any, Any], times: dict[str, Any] | None) -> None:
-        known = self.tasks.get(task.name)
-        if known is not None and not _is_redefinition(known.function, task.function):
+        known, origin = self.tasks.get(task.name), current_origin()
+        is_repeat = known is not None and not origin.is_rerun_of(self._origins.get(task.name, origin))
+        is_other = known is not None and not has_same_global_name(known.function, task.function)
+        if is_other or (is_repeat and self._strict_names):
             raise ValueError(f"a task named {task.name} is already registered: pass name= to one of them")
         attempts_max = self.queues.get(task.queue, {}).get("attempts_max", 0)
         if 0 < attempts_max < (task.retry.attempts or 0):
@@ -214,7 +230,13 @@ class App(Aliased):
             )
         if times is not None:
             task.signature.bind((), {})  # Periodic tasks are called without arguments.
-        self.tasks[task.name] = task
+        if is_repeat:
+            log.warning(
+                "task %s is registered twice, so its first function, options and schedule are discarded: pass name= "
+                "to one of them. App(strict_names=True) makes this an error",
+                task.name,
+            )
+        self.tasks[task.name], self._origins[task.name] = task, origin
         self.schedules[:] = [each for each in self.schedules if each.task is not known]
         if times is not None:
             self.schedules.append(TaskSchedule(task, times))
@@ -256,16 +278,16 @@ class App(Aliased):
         places = await send_batch(self, await self.async_client(), calls, idempotency_key)
         return [call.task.ajob(job_id, queue=queue) for call, (queue, job_id) in zip(calls, places, strict=True)]
 
-    def chain(self, *steps: BoundTask[Any] | Task[Any, Any, Any] | Workflow) -> Workflow:
+    def chain(self, *steps: Member) -> Workflow:
         """Return a workflow that runs the steps one after the other: `app.chain(download.bind(url), resize).enqueue()`.
 
         Args:
-            *steps: Calls from `Task.bind`, in which `PREVIOUS` stands for the previous step's result; tasks, which
-                get that result as their first argument; or other workflows.
+            *steps: Calls from `Task.bind`, in which `PREVIOUS` stands for the previous step's result; tasks, also
+                from `Task.using`, which get that result as their first argument; or other workflows.
         """
         return Workflow(self, steps, is_group=False)
 
-    def group(self, members: Iterable[BoundTask[Any] | Task[Any, Any, Any] | Workflow]) -> Workflow:
+    def group(self, members: Iterable[Member]) -> Workflow:
         """Return a workflow that runs the members in parallel. Its result is the list of their results, in order.
 
             app.group(render.bind(video) for video in videos).then(publish).enqueue()
@@ -345,12 +367,6 @@ class App(Aliased):
                 await queue.create(**given)
         needed = [task.retry.attempts or 0 for task in self.tasks.values() if task.queue == queue.name]
         self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0))
-
-
-def _is_redefinition(old: Callable[..., Any], new: Callable[..., Any]) -> bool:
-    """Whether `new` rebinds the global name of `old`, as when a notebook cell or a module is run again."""
-    places = [(getattr(each, "__module__", None), getattr(each, "__qualname__", "<unknown>")) for each in (old, new)]
-    return places[0] == places[1] and "<" not in places[0][1] and not hasattr(new, "__self__")
 
 
 async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:

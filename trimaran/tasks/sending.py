@@ -15,6 +15,7 @@ from trimaran.client.queues import AsyncQueue
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
+from trimaran.tasks.unique import Collisions, scoped_key
 
 T = TypeVar("T")
 BATCH_CALLS_MAX = 1000
@@ -26,6 +27,8 @@ class Producer(Protocol):
     """The part of `App` that enqueuing needs."""
 
     enqueue_timeout_s: float | None
+    unique_per_task: bool
+    collisions: Collisions
 
     def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
         """Call `handler` through the middleware chain."""
@@ -58,14 +61,17 @@ async def send_call(
 
     async def send() -> int:
         body, idempotency_key = task.signature.body(call.arguments), options.get("idempotency_key")
-        message_options = _message_options(options, call)
+        message_options = _message_options(app, options, call)
         try:
             return await queue.send(body, idempotency_key=idempotency_key, **message_options)
         except NotFound:
             await app.create_queue(queue)
             return await queue.send(body, idempotency_key=idempotency_key, **message_options)
 
-    return queue.name, await app.apply_middleware(call, lambda: within_timeout(app, send()))
+    job_id = await app.apply_middleware(call, lambda: within_timeout(app, send()))
+    if options.get("unique") and not app.unique_per_task and job_id:  # Middleware may have dropped the call.
+        await app.collisions.check(client, [(task.name, queue.name, job_id)])
+    return queue.name, job_id
 
 
 async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str, Any]) -> EncodedCall:
@@ -79,7 +85,8 @@ async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str,
     encoded: list[EncodedCall] = []
 
     async def encode() -> None:
-        body, message_options = task.signature.encode(call.arguments), encode_options(_message_options(options, call))
+        body = task.signature.encode(call.arguments)
+        message_options = encode_options(_message_options(app, options, call))
         encoded.append(EncodedCall(options.get("queue", task.queue), body, message_options))
 
     await app.apply_middleware(call, encode)
@@ -107,7 +114,11 @@ async def send_batch(
     if not messages:
         return []
     ids = await within_timeout(app, transact(app, client, messages, idempotency_key=idempotency_key, trace=trace))
-    return [(queue, message_id) for (queue, _), message_id in zip(messages, ids, strict=True)]
+    places = [(queue, message_id) for (queue, _), message_id in zip(messages, ids, strict=True)]
+    unique = [(call.task.name, *place) for call, place in zip(calls, places, strict=True) if call.options.get("unique")]
+    if unique and not app.unique_per_task:
+        await app.collisions.check(client, unique)
+    return places
 
 
 async def transact(
@@ -157,6 +168,8 @@ async def _limited(request: Awaitable[T], timeout_s: float) -> T:
         ) from None
 
 
-def _message_options(options: TaskOptions, call: Call) -> Options:
+def _message_options(app: Producer, options: TaskOptions, call: Call) -> Options:
     given = {name: value for name, value in options.items() if name not in ("queue", "idempotency_key", "attributes")}
+    if app.unique_per_task and options.get("unique") and (key := options.get("key")):
+        given["key"] = scoped_key(call.task.name, key)
     return cast(Options, given | {"attributes": call.attributes} if call.attributes else given)

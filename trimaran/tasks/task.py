@@ -143,6 +143,11 @@ class TaskWithOptions(Generic[P, T]):
         """Return a call with these options, without enqueuing it. See `Task.bind`."""
         return BoundTask(self._task, self._task.signature.bind(args, kwargs), self._options)
 
+    def as_step(self) -> BoundTask[T]:
+        """Internal: return a call that gets the previous result as its first argument, if the task has parameters."""
+        signature = self._task.signature
+        return BoundTask(self._task, signature.bind((PREVIOUS,) if signature.has_parameters else (), {}), self._options)
+
 
 class BoundTask(Generic[T]):
     """A call of a task that has not been enqueued, returned by `Task.bind`. It can be used any number of times."""

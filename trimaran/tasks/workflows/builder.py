@@ -10,7 +10,7 @@ from uuid import uuid4
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.tasks.sending import Producer, encode_call, transact, within_timeout
-from trimaran.tasks.task import PREVIOUS, BoundTask, Task
+from trimaran.tasks.task import PREVIOUS, BoundTask, Task, TaskWithOptions
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, TaskRegistry, WorkflowJob, WorkflowRef
 from trimaran.tasks.workflows.plan import Context, Group, Node, Step, Use, advance, needs_input
 
@@ -31,7 +31,7 @@ class Workflow:
     def __init__(
         self,
         app: WorkflowApp,
-        members: Iterable[BoundTask[Any] | Task[Any, Any, Any] | Workflow],
+        members: Iterable[Member],
         *,
         is_group: bool,
     ) -> None:
@@ -39,7 +39,7 @@ class Workflow:
         if not (is_group or self._members):
             raise ValueError("a chain needs at least one step")
 
-    def then(self, step: BoundTask[Any] | Task[Any, Any, Any] | Workflow) -> Workflow:
+    def then(self, step: Member) -> Workflow:
         """Return a chain of this workflow and `step`. After a group, `step` is the callback for the list of results."""
         return Workflow(self._app, [self, step], is_group=False)
 
@@ -66,6 +66,10 @@ class Workflow:
         workflow_id = uuid4().hex
         await within_timeout(self._app, transact(self._app, client, advance(Context(workflow_id, nodes), None)))
         return WorkflowRef(self._app, f"{workflow_id}:{planner.count}:{','.join(sorted(planner.queues))}")
+
+
+Member = BoundTask[Any] | Task[Any, Any, Any] | TaskWithOptions[Any, Any] | Workflow
+"""A step of a chain, or a member of a group."""
 
 
 class _Planner:
@@ -131,9 +135,11 @@ class _Planner:
         return self.count - 1
 
 
-def _as_member(member: BoundTask[Any] | Task[Any, Any, Any] | Workflow) -> BoundTask[Any] | Workflow:
+def _as_member(member: Member) -> BoundTask[Any] | Workflow:
     if isinstance(member, Task):
-        return member.bind(PREVIOUS) if member.signature.has_parameters else member.bind()
+        member = member.using()
+    if isinstance(member, TaskWithOptions):
+        return member.as_step()
     if not isinstance(member, BoundTask | Workflow):
         raise TypeError(f"a step is a task, a call such as task.bind(7), a chain or a group, not {member!r:.100}")
     return member

@@ -1,0 +1,33 @@
+"""Tells a notebook cell or a module that is run again from a task name that is used twice by mistake."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from types import CodeType
+from typing import Any, NamedTuple
+
+
+class Origin(NamedTuple):
+    """The top-level code that registers a task. Each run of a module or a cell has a new code object."""
+
+    module: str | None = None
+    code: CodeType | None = None
+
+    def is_rerun_of(self, earlier: Origin) -> bool:
+        """Whether this is a later run in the same module or notebook."""
+        return self.module == earlier.module and self.code is not earlier.code
+
+
+def current_origin() -> Origin:
+    """Return the innermost top-level code that is running."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_flags & inspect.CO_NEWLOCALS:
+        frame = frame.f_back
+    return Origin() if frame is None else Origin(frame.f_globals.get("__name__"), frame.f_code)
+
+
+def has_same_global_name(old: Callable[..., Any], new: Callable[..., Any]) -> bool:
+    """Whether both functions were defined under one global name of one module."""
+    places = [(getattr(each, "__module__", None), getattr(each, "__qualname__", "<unknown>")) for each in (old, new)]
+    return places[0] == places[1] and "<" not in places[0][1] and not hasattr(new, "__self__")
