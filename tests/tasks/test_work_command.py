@@ -448,6 +448,17 @@ async def test_import_error_of_the_application_has_a_traceback(work, file, sourc
     assert f'{file}", line 1' in work.log
 
 
+@extended
+async def test_waiting_step_in_a_task_process_frees_its_slot(work):
+    queue = await work.client.queue("steady").create(messages_max=1)
+    blocker = await unruly.quick.using(queue="steady", delay=3600).aenqueue()
+    job = await unruly.app.chain(unruly.measures.bind("x"), unruly.quick.using(queue="steady")).aenqueue()
+    work.start("--concurrency", "1")
+    await work.until(lambda: "waits to continue its workflow" in work.log, "the step waits")
+    await queue.reschedule(blocker.id, delay=0)
+    assert await job.result(20) == await result(blocker)
+
+
 async def test_context_of_a_failure_hook_does_not_reach_the_next_job_of_a_task_process(work):
     work.start("--concurrency", "1")
     for _ in range(2):

@@ -17,7 +17,7 @@ from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.tasks.signature import read_body
 from trimaran.tasks.workflows import builder, steps
-from trimaran.tasks.workflows.plan import CONTINUATION, CONTROL_TASK, PARK_MIN_S
+from trimaran.tasks.workflows.plan import CONTINUATION, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
 
 
@@ -108,15 +108,15 @@ async def test_group_calls_back_once_if_all_arrivals_are_handled_at_the_same_tim
 
 async def test_group_calls_back_once_if_an_arrival_is_redriven_while_it_completes(monkeypatch):
     app, t = shop(dead_letter_queue="dead")
-    arrive, advance, failed, completing = steps._arrive, steps._advance, [], []
+    arrive, commit, failed, completing = steps._arrive, steps.commit, [], []
 
-    async def after_a_redrive(app, message, *arguments):
-        if read_body(message.body).task == CONTROL_TASK:
+    async def after_a_redrive(app, message, *arguments, **options):
+        if not message.group.endswith("/start"):
             completing.append(message.id)
             if len(completing) == 1:  # The continuation gets the highest id, and completes the group first.
                 await client.advance_time(PARK_MIN_S)
                 await eventually(is_completed, "the callback has run")
-        await advance(app, message, *arguments)
+        await commit(app, message, *arguments, **options)
 
     async def is_completed():
         await client.queue("dead").redrive()
@@ -128,7 +128,7 @@ async def test_group_calls_back_once_if_an_arrival_is_redriven_while_it_complete
             raise DeadLetter("injected")
         await arrive(app, message, arrival)
 
-    monkeypatch.setattr(steps, "_advance", after_a_redrive)
+    monkeypatch.setattr(steps, "commit", after_a_redrive)
     monkeypatch.setattr(steps, "_arrive", fail_once)
     async with InMemoryCluster(app) as client:
         await client.queue("dead").create()
@@ -206,6 +206,15 @@ async def test_large_results_are_passed_on_or_end_the_workflow_once():
         assert (await client.queue("tasks").info())["dead"] == 2
 
 
+async def test_step_can_be_a_task_with_options():
+    app, t = shop()
+    where = app.task(name="where")(lambda: current_task().queue).using(queue="maths")
+    urgent = t.same.using(priority=9)
+    async with InMemoryCluster(app):
+        job = await app.chain(where, urgent, app.group([urgent, where])).then(urgent).aenqueue()
+        assert await job.result(timeout=20) == ["maths", "maths"]
+
+
 async def test_cancel_removes_every_message_of_a_workflow():
     app, t = shop()
     async with InMemoryCluster(app) as client:
@@ -261,15 +270,17 @@ async def run_with_faults(monkeypatch, choose_fault):
         if path != "/v1/transactions" or not document["acks"]:
             return await request(nodes, method, path, document, **options)
         count += 1
-        match choose_fault(count):
-            case "worker dies before":
+        match fault := choose_fault(count):
+            case "worker dies before" | "request is lost":
                 pass
-            case "worker dies after":
+            case "worker dies after" | "outage after":
                 await request(nodes, method, path, document, **options)
             case "worker stalls":  # Its transaction arrives after the message was given to another worker.
                 stalled.append(document)
             case _:
                 return await request(nodes, method, path, document, **options)
+        if fault.startswith("worker"):  # A step would retry after `Unavailable`, which a dead worker cannot.
+            raise RuntimeError("injected")
         raise Unavailable("injected", "unknown")
 
     async with InMemoryCluster(app) as client:
@@ -298,12 +309,14 @@ async def eventually_stuck(client):
     await eventually(is_stuck, "the worker is idle")
 
 
-FAULTS = ["worker dies before", "worker dies after", "worker stalls"]
+FAULTS = ["worker dies before", "worker dies after", "worker stalls", "request is lost", "outage after"]
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_each_step_is_enqueued_once_if_every_transition_fails_once(fault, monkeypatch):
-    count = await run_with_faults(monkeypatch, lambda number: fault if number % 2 or "after" in fault else None)
+    count = await run_with_faults(
+        monkeypatch, lambda number: fault if number % 2 or fault == "worker dies after" else None
+    )
     assert count >= 8
 
 

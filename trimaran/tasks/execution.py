@@ -32,7 +32,7 @@ log = logging.getLogger("trimaran")
 
 
 class Runner(Protocol):
-    """The worker's way to run a task's function. Both methods are called inside the middleware.
+    """The worker's way to run a task's function. The `run_` methods are called inside the middleware.
 
     An `Exception` that they raise, such as a timeout, is an ordinary failure of the attempt.
     """
@@ -45,6 +45,9 @@ class Runner(Protocol):
 
     async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
         """Call `function` outside the event loop, and return its result. It carries its own context variables."""
+
+    def on_wait(self, message: AsyncMessage[str]) -> None:
+        """Record that a workflow's step has run, and waits until the cluster accepts the next one."""
 
 
 class UnknownTask(LookupError):
@@ -118,7 +121,7 @@ class Execution:
         try:
             result = await self._app.apply_middleware(call, partial(self._call_function, call))
             if step is not None:
-                return await finish_step(self._app, message, task, step, result)
+                return await finish_step(self._app, message, task, step, result, partial(self._runner.on_wait, message))
             message.result = task.signature.result_body(result)
             if message.result.startswith(NO_RESULT):
                 log.warning("task %s, job %d of %s has %r", task.name, message.id, message.queue.name, message.result)

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -19,7 +19,7 @@ from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
-from trimaran.client.queues import LEASE_S
+from trimaran.client.queues import LEASE_S, AsyncQueue
 from trimaran.tasks.app import App
 from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
@@ -43,6 +43,8 @@ ADJUST_EVERY = 32
 """While at least this many tasks are prefetched, the limit is adjusted only once for this many tasks."""
 RELEASE_INTERVAL_S = 1.0
 """Interval for releasing prefetched tasks that are now waiting behind long-running ones."""
+WAITING_STEPS_MIN = 10
+"""The worker stops fetching from a queue when this many of its steps are waiting, or `concurrency` if that is more."""
 ERROR_BACKOFF_S = 1.0
 """Delay before fetching again after an error."""
 log = logging.getLogger("trimaran")
@@ -75,6 +77,9 @@ class Worker(Aliased):
         self.app, self.concurrency, self._grace_s = app, concurrency, milliseconds(grace) / 1000
         self._lease, self._name = lease, ""
         self._busy = self._started = 0
+        self._parked: set[AsyncMessage[str]] = set()
+        """The waiting steps for which the worker has added a slot."""
+        self._paused: set[AsyncQueue[str]] = set()
         self._tasks_max = math.inf
         self._finished_s: deque[float] = deque()
         """The completion times of recently finished tasks."""
@@ -128,6 +133,7 @@ class Worker(Aliased):
                 if startup.done():
                     await startup
                     while not stop.done():
+                        await self._park_waiting_steps()
                         await self._adjust_prefetch()
                         await self._prefetcher.release_surplus()
                         await asyncio.wait({stop}, timeout=RELEASE_INTERVAL_S)
@@ -171,8 +177,9 @@ class Worker(Aliased):
         """Release prefetched tasks, wait for the running ones, and cancel those that exceed the grace period."""
         for queue in self._prefetcher.queues:
             await self._prefetcher.remove_queue(queue)
-        if self._running:
-            await self._wait_for_running(self._grace_started, None)  # A process that is being replaced has no deadline.
+        # A process that is being replaced has no deadline, except for steps that may be waiting for its replacement.
+        while len(self._running) > len(self._runner.waiting) and not self._grace_started.is_set():
+            await self._wait_for_running(self._grace_started, RELEASE_INTERVAL_S)
         if self._running:
             log.info("stopping: %d running tasks have %g s to finish", len(self._running), self._grace_s)
             await self._wait_for_running(self._force_stop, self._grace_s)
@@ -186,7 +193,7 @@ class Worker(Aliased):
             await call_stop_hooks(self.app, self._runner.threads)
         self._runner.threads.close()
 
-    async def _wait_for_running(self, event: asyncio.Event, timeout_s: float | None) -> None:
+    async def _wait_for_running(self, event: asyncio.Event, timeout_s: float) -> None:
         """Wait until the running tasks finish, `event` is set, or the timeout passes."""
         waiter = asyncio.create_task(event.wait())
         with suppress(TimeoutError):
@@ -205,8 +212,8 @@ class Worker(Aliased):
 
     def _dispatch(self) -> None:
         """Start prefetched tasks in the free slots."""
-        fetched = self._prefetcher.fetched
-        while fetched and self._busy < self.concurrency and self._started < self._tasks_max and not self._stop.is_set():
+        fetched, slots = self._prefetcher.fetched, self.concurrency + len(self._parked)
+        while fetched and self._busy < slots and self._started < self._tasks_max and not self._stop.is_set():
             message = fetched.pop(next(iter(fetched)))
             if not message.is_lost:
                 self._started += 1
@@ -258,6 +265,8 @@ class Worker(Aliased):
                 execution = await self._execute_retry(message)
         finally:
             self._busy -= 1
+            self._runner.waiting.discard(message)
+            self._parked.discard(message)
             if not (message.is_held and self._runner.is_interrupting):  # Otherwise closing the client releases it.
                 self._prefetcher.unsettled.pop(message.receipt, None)
             self._finished_s.append(time.monotonic())
@@ -284,9 +293,23 @@ class Worker(Aliased):
         """Run a task and settle its message. Returns the execution, unless another process concludes it."""
         return await self._runner.execute(message)
 
+    async def _park_waiting_steps(self) -> None:
+        """Add a slot for each waiting step, as this worker may have to drain the full queue. Limit their number."""
+        counts = Counter(message.queue.name for message in self._runner.waiting)
+        for queue in self._prefetcher.queues:
+            if (count := counts[queue.name]) >= max(self.concurrency, WAITING_STEPS_MIN):
+                log.warning("taking no jobs from queue %s until its %d waiting steps have continued", queue.name, count)
+                self._paused.add(queue)
+                await self._prefetcher.remove_queue(queue)
+        for queue in [each for each in self._paused if not counts[each.name]]:
+            self._paused.remove(queue)
+            await self._prefetcher.add_queue(queue)
+        self._parked = set(self._runner.waiting)
+        self._dispatch()
+
     async def _adjust_prefetch(self) -> None:
         """Set the prefetch limit from the recent completion rate: see `PREFETCH_WINDOW_S`."""
         since_s = time.monotonic() - PREFETCH_WINDOW_S
         while self._finished_s and self._finished_s[0] < since_s:
             self._finished_s.popleft()
-        await self._prefetcher.resume(self.concurrency + max(0, len(self._finished_s) - 1))
+        await self._prefetcher.resume(self.concurrency + len(self._parked) + max(0, len(self._finished_s) - 1))

@@ -32,6 +32,12 @@ class LocalRunner:
         self.is_interrupting = False
         self.cancellable: set[AsyncMessage[str] | None] = set()
         """The messages whose tasks are running as coroutines in this process."""
+        self.waiting: set[AsyncMessage[str]] = set()
+        """The steps that `on_wait` has reported. The worker removes them when they end."""
+
+    def on_wait(self, message: AsyncMessage[str]) -> None:
+        """See `Runner.on_wait`."""
+        self.waiting.add(message)
 
     async def execute(
         self, message: AsyncMessage[str], error: Exception | None = None, elapsed_s: float = 0.0

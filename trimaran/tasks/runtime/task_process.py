@@ -3,7 +3,7 @@
 The worker process sends `("run", queue, message, lease_ms)`. The task process runs the middleware and the function,
 settles the message, calls the failure hooks, and responds with `("ended", name, outcome, duration_s, is_reusable)`.
 Around the function it sends `("calling", limit_s)` and `("returned",)`. If the process dies or exceeds `limit_s`, the
-worker process records the failure instead.
+worker process records the failure instead. It sends `("waiting",)` if a workflow's next step cannot be sent yet.
 """
 
 from __future__ import annotations
@@ -55,8 +55,10 @@ log = logging.getLogger("trimaran")
 class TaskProcesses:
     """A worker process's pool of task processes. It grows on demand."""
 
-    def __init__(self, options: WorkerOptions, journal: JournalWriter) -> None:
-        self._options, self._journal = options, journal
+    def __init__(
+        self, options: WorkerOptions, journal: JournalWriter, on_wait: Callable[[AsyncMessage[str]], None]
+    ) -> None:
+        self._options, self._journal, self._on_wait = options, journal, on_wait
         self._idle: list[tuple[Child, float]] = []
         """Idle processes with the time of their last task, oldest first."""
         self._exiting: set[asyncio.Task[None]] = set()
@@ -130,6 +132,8 @@ class TaskProcesses:
                 case ("returned",):  # An extension that arrives after the child's nack would lease the message again.
                     leases.untrack(message)
                     limit_s = None
+                case ("waiting",):
+                    self._on_wait(message)
                 case ("exited", code):
                     return ChildProcessError(f"{PROCESS_ENDED}{describe_exit(code)}")
                 case _:
@@ -176,6 +180,9 @@ class _Runner(LocalRunner):
     def report(self, execution: Execution, duration_s: float) -> None:
         self.duration_s = duration_s
         super().report(execution, duration_s)
+
+    def on_wait(self, message: AsyncMessage[str]) -> None:
+        self._parent.send("waiting")
 
     async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
         with self._calling(call.task.timeout_s and call.task.timeout_s + CANCEL_TIMEOUT_S):

@@ -128,7 +128,7 @@ class SupervisedWorker(Worker):
         self._options, self._parent, self._turn, self._is_temporary = options, parent, turn, is_temporary
         self._inherited, self._journal, self._name = journal, JournalWriter(journal), journal.consumer
         self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
-        self._task_processes = TaskProcesses(options, self._journal)
+        self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait)
         self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
         self._tasks_max = options.tasks_max or math.inf
         self._killable = {

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import quote
 
-from trimaran.client.errors import (
-    APIError,
-    DeadLetter,
-    Full,
-    LeaseLost,
-    RetryLater,
-    TooLarge,
-    TooManyRequests,
-    Unavailable,
-)
+from trimaran.client.errors import APIError, DeadLetter, RetryLater
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App
-from trimaran.tasks.sending import Outgoing, transact
+from trimaran.tasks.sending import Outgoing
 from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, limit_note, read_body
 from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows import plan, results
+from trimaran.tasks.workflows.commit import TEMPORARY, commit, commit_when_possible
 from trimaran.tasks.workflows.plan import ARGUMENT, CONTINUATION, Arrival, Context, Done, Run, Start, Use
 from trimaran.tasks.workflows.results import Result
 
@@ -44,12 +37,15 @@ def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Argu
     return arguments, run
 
 
-async def finish_step(app: App, message: AsyncMessage[str], task: Task[Any, Any, Any], run: Run, value: Any) -> None:
-    """Ack a step whose function has returned `value`, and send the message that follows it."""
+async def finish_step(
+    app: App, message: AsyncMessage[str], task: Task[Any, Any, Any], run: Run, value: Any, on_wait: Callable[[], None]
+) -> None:
+    """Ack a step whose function has returned `value`, and send the message that follows it, waiting if necessary."""
     note = task.signature.result_body(value, BODY_BYTES_MAX)
     if run.use == "argument" and note.startswith(NO_RESULT):
         raise DeadLetter(f"the workflow cannot continue: {note.removeprefix(NO_RESULT)}")
-    await _advance(app, message, run.context, run.use, Result(task.name, note), limit_note(note), None)
+    note, sends = _transition(run.context, run.use, Result(task.name, note), limit_note(note))
+    await commit_when_possible(app, message, note, sends, on_wait)
 
 
 async def handle_control(app: App, message: AsyncMessage[str], body: CallBody) -> None:
@@ -57,13 +53,13 @@ async def handle_control(app: App, message: AsyncMessage[str], body: CallBody) -
     try:
         match control := plan.read_control((body.arguments or {})[ARGUMENT]):
             case Start():
-                await _commit(app, message, NO_VALUE, plan.fan_out(control))
+                await commit(app, message, NO_VALUE, plan.fan_out(control))
             case Arrival():
                 await _arrive(app, message, control)
             case Done():
                 if await _list(message, plan.key_of(control.id, control.join_number), limit=1):
                     raise _park(message)
-    except (Unavailable, Full, TooManyRequests) as error:
+    except TEMPORARY as error:
         raise RetryLater(RETRY_S, str(error)) from error
 
 
@@ -89,47 +85,23 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
     assert after.context is not None, "the continuation has a context"
     members = [result for index in sorted(arrivals) if (result := arrivals[index].result) is not None]
     result = results.merge(members, is_split=after.is_split)
-    try:
-        await _advance(app, message, after.context, after.use, result, NO_VALUE, plan.done(arrival))
+    note, sends = _transition(after.context, after.use, result, NO_VALUE)
+    done = plan.done(arrival)
+    try:  # A redriven arrival gets a new id, so two can each be the last. The idempotency key admits only one.
+        await commit(app, message, note, [*sends, done], idempotency_key=done.message["key"])
     except APIError as rejection:
         if rejection.error_type != "idempotency-mismatch":  # Otherwise another arrival has completed the group.
             raise
 
 
-async def _advance(
-    app: App, message: AsyncMessage[str], context: Context, use: Use, result: Result, note: str, done: Outgoing | None
-) -> None:
-    """Ack the message of a finished node with `note`, and send the message that follows it, and a group's `done`."""
+def _transition(context: Context, use: Use, result: Result, note: str) -> tuple[str, list[Outgoing]]:
+    """Return the note for the ack of a finished node, and the messages that follow it."""
     if use == "result":  # It has to fit into a note, so replace it now if it is too large.
         final_note = results.to_note(result)
         result = results.from_note(final_note)
         if not context.rest and context.slot is None:
             note = final_note
-    sends = plan.advance(context, None if use == "none" else result)
-    if done is None:
-        await _commit(app, message, note, sends)
-    else:  # A redriven arrival gets a new id, so two can each be the last. The idempotency key admits only one.
-        await _commit(app, message, note, [*sends, done], idempotency_key=done.message["key"])
-
-
-async def _commit(
-    app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing], idempotency_key: str | None = None
-) -> None:
-    """Ack and send atomically. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
-    client = message.queue.client
-    ack = {"queue": message.queue.name, "receipts": [message.receipt], "notes": {message.receipt: note}}
-    client.leases.untrack(message)  # An extension that follows the ack would report a lost lease.
-    try:
-        await transact(app, client, sends, acks=[ack], idempotency_key=idempotency_key)
-    except APIError as rejection:
-        if rejection.error_type == "stale-receipt":
-            raise LeaseLost(f"cannot ack {message!r}: its lease was lost, so the next step was not sent") from rejection
-        client.leases.track(message)
-        if isinstance(rejection, TooLarge) or rejection.status == 400 or rejection.error_type == "different-shards":
-            raise DeadLetter(
-                f"the workflow cannot continue, because its next message was rejected: {rejection}"
-            ) from rejection
-        raise
+    return note, plan.advance(context, None if use == "none" else result)
 
 
 async def _list(message: AsyncMessage[str], key: str, *, after: int = 0, limit: int = 100) -> list[dict[str, Any]]:

@@ -1,0 +1,64 @@
+"""The transaction that acks a workflow's message and sends those that follow it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable
+from uuid import uuid4
+
+from trimaran.client.errors import APIError, DeadLetter, Full, LeaseLost, TooLarge, TooManyRequests, Unavailable
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.app import App
+from trimaran.tasks.sending import Outgoing, transact
+
+TEMPORARY = (Full, TooManyRequests, Unavailable)
+PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 2.0
+log = logging.getLogger("trimaran")
+
+
+async def commit(
+    app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing], idempotency_key: str | None = None
+) -> None:
+    """Ack and send atomically. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
+    client = message.queue.client
+    ack = {"queue": message.queue.name, "receipts": [message.receipt], "notes": {message.receipt: note}}
+    message.may_be_acked = True  # The lease is still extended, because a rate limit can delay the request beyond it.
+    try:
+        await transact(app, client, sends, acks=[ack], idempotency_key=idempotency_key)
+    except APIError as rejection:
+        if rejection.error_type == "stale-receipt":
+            client.leases.untrack(message)
+            raise LeaseLost(f"cannot ack {message!r}: its lease was lost, so the next step was not sent") from rejection
+        message.may_be_acked = False
+        client.leases.recheck(message)
+        if isinstance(rejection, TooLarge) or rejection.status == 400 or rejection.error_type == "different-shards":
+            raise DeadLetter(
+                f"the workflow cannot continue, because its next message was rejected: {rejection}"
+            ) from rejection
+        raise
+    except Exception:
+        client.leases.untrack(message)
+        raise
+    client.leases.untrack(message)
+
+
+async def commit_when_possible(
+    app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing], on_wait: Callable[[], None]
+) -> None:
+    """Like `commit`, but keep the lease and retry after temporary errors. Calls `on_wait` at the first of them."""
+    idempotency_key, pause_s = uuid4().hex, PAUSE_MIN_S
+    while True:
+        try:
+            return await commit(app, message, note, sends, idempotency_key)
+        except TEMPORARY as error:
+            if pause_s == PAUSE_MIN_S:
+                log.warning(
+                    "job %d of %s has run, and waits to continue its workflow in queue %s: %s",
+                    *(message.id, message.queue.name, sends[0].queue if sends else message.queue.name, str(error)),
+                )
+                on_wait()
+        message.queue.client.leases.recheck(message)
+        await asyncio.sleep(pause_s * random.uniform(0.5, 1))
+        pause_s = min(2 * pause_s, PAUSE_MAX_S)
