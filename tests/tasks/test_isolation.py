@@ -15,12 +15,12 @@ from trimaran.tasks import App, DeadLetter, RetryLater
 from trimaran.testing import InMemoryCluster
 
 
-async def test_context_of_each_job_and_failure_hook_is_a_copy_of_the_workers():
+async def test_context_of_each_job_is_a_copy_of_the_workers_and_reaches_its_failure_hooks():
     app, trail, seen = App(), ContextVar("trail", default=()), []
 
     def visit(_=None):
         seen.append(trail.get())
-        trail.set(("leaked",))
+        trail.set(("job",))
 
     @app.on_start
     async def start():
@@ -30,14 +30,21 @@ async def test_context_of_each_job_and_failure_hook_is_a_copy_of_the_workers():
         visit()
         raise DeadLetter("no wind")
 
-    app.on_failure(fail)
-    app.on_failure(visit)
+    seen_by_hooks = []
+    app.on_failure(lambda _: seen_by_hooks.append(trail.get()))
+
+    @app.on_failure
+    async def report(_):
+        seen_by_hooks.append(trail.get())
+        trail.set(("hook",))
+
     calls = [app.task(fail).bind(), app.task(visit).bind()]
     trail.set(("program",))
     async with InMemoryCluster(app) as client:
         await app.aenqueue_batch(calls * 40)
         await client.run_until_idle()
-    assert seen == [("program", "start hook")] * 160
+    assert seen == [("program", "start hook")] * 80
+    assert seen_by_hooks == [("job",)] * 80
 
 
 class Cargo:

@@ -5,14 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from contextvars import ContextVar
-from typing import TypeVar
 
-from trimaran.client.client import AsyncClient
 from trimaran.client.options import Duration, milliseconds
-from trimaran.tasks.jobs import JobRef
 from trimaran.tasks.running import CURRENT
 
-T = TypeVar("T")
 _UNREPORTED: ContextVar[set[str]] = ContextVar("trimaran_unreported_queues")
 """The worker's queues that have had no warning yet. All its jobs share the set."""
 log = logging.getLogger("trimaran")
@@ -37,12 +33,3 @@ def check_wait(queues: Iterable[str], timeout: Duration | None) -> None:
             running.queue,
             queue,
         )
-
-
-class CheckedJobRef(JobRef[T]):
-    """A `JobRef` that calls `check_wait` before it waits."""
-
-    async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
-        """See `Job.result`."""
-        check_wait([self.queue], timeout)
-        return await super().result(client, timeout)

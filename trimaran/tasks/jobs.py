@@ -13,6 +13,7 @@ from trimaran.client.codec import from_json
 from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue
+from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.signature import NoResult, Signature
 from trimaran.tasks.status import Status, observe, wait_until_ended
 
@@ -40,6 +41,7 @@ class JobRef(Generic[T]):
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
         """See `Job.result`."""
+        check_wait([self.queue], timeout)
         state = await wait_until_ended(partial(observe, client, self.queue, self.id), timeout)
         try:
             result: T = self.signature.read_result(state.result_note(self.signature.name))

@@ -11,8 +11,7 @@ from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.options import Options
-from trimaran.tasks.deadlocks import CheckedJobRef
-from trimaran.tasks.jobs import AsyncJob, Clients, Job
+from trimaran.tasks.jobs import AsyncJob, Clients, Job, JobRef
 from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.signature import Signature
 
@@ -110,11 +109,11 @@ class Task(Aliased, Generic[P, R, T]):
             job_id: The job's `id`.
             queue: The job's queue, if it is not the task's default queue.
         """
-        return Job(CheckedJobRef(self.app, self.signature, queue or self.queue, job_id))
+        return Job(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def ajob(self, job_id: int, *, queue: str | None = None) -> AsyncJob[T]:
         """Like `job`, but return an `AsyncJob`."""
-        return AsyncJob(CheckedJobRef(self.app, self.signature, queue or self.queue, job_id))
+        return AsyncJob(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"

@@ -150,7 +150,7 @@ class Worker(Aliased):
         """Create the queues and schedules, retrying until the cluster is available, and then start fetching."""
         await call_start_hooks(self.app, self._runner.threads)
         watch_queues(self._queues)
-        self._context = copy_context()  # Every job and failure hook starts from a copy of it.
+        self._context = copy_context()  # Every job starts from a copy of it.
         self._has_called_start_hooks = True
         while True:
             try:
@@ -275,7 +275,7 @@ class Worker(Aliased):
             if buffered < ADJUST_EVERY or not buffered % ADJUST_EVERY:
                 await self._adjust_prefetch()
         if execution is not None and execution.error is not None:
-            await conclude(self.app, execution, self._runner.threads, self._context)
+            await conclude(self.app, execution, self._runner.threads)
 
     async def _execute_retry(self, message: AsyncMessage[str]) -> Execution | None:
         """Run a task that has been attempted before, with precautions if that attempt may have killed its worker."""

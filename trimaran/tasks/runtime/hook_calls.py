@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable
-from contextvars import Context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any
 
@@ -43,12 +43,11 @@ async def call_stop_hooks(app: App, threads: Threads) -> None:
         await _call(hook, threads)
 
 
-async def conclude(app: App, execution: Execution, threads: Threads, context: Context) -> None:
-    """Call the failure hooks if they are due, each in a copy of `context`. Then free the attempt's exception."""
+async def conclude(app: App, execution: Execution, threads: Threads) -> None:
+    """Call the failure hooks if they are due, in the job's context. Then free the attempt's exception."""
     if execution.failure is not None:
         for hook in app.failure_hooks:
-            call = _call(hook, threads, execution.failure, thread_context=context.copy())
-            await asyncio.create_task(call, context=context.copy())
+            await _call(hook, threads, execution.failure, thread_context=copy_context())
     if execution.error is not None:
         clear_frames(execution.error)
         execution.error = None

@@ -15,7 +15,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from contextvars import copy_context
 from typing import Any
 
 from trimaran.client.errors import RetryLater
@@ -212,6 +211,12 @@ def main(parent: Parent, options: WorkerOptions) -> None:
     run_loop(_serve(parent, options, app))
 
 
+async def _run_job(app: App, runner: _Runner, message: AsyncMessage[str]) -> Execution:
+    execution = await runner.execute(message)
+    await conclude(app, execution, runner.threads)
+    return execution
+
+
 async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
     requests: asyncio.Queue[Event] = asyncio.Queue()
     parent.listen(requests.put_nowait, lambda: kill_group(os.getpid()))
@@ -228,8 +233,7 @@ async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
         while (request := await requests.get())[0] == "run":
             _, queue, raw, lease_ms = request
             message = AsyncMessage(client.queue(queue, str), raw, lease_ms)
-            execution = await asyncio.create_task(runner.execute(message))
-            await conclude(app, execution, runner.threads, copy_context())
+            execution = await asyncio.create_task(_run_job(app, runner, message))
             tasks += 1
             is_reusable = not (runner.threads.running or is_worn_out(options, tasks))
             parent.send("ended", metric_name(execution), execution.outcome, runner.duration_s, is_reusable)

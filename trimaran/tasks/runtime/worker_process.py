@@ -211,7 +211,7 @@ class SupervisedWorker(Worker):
                     return execution
                 self._runner.inconclusive.remove(message)
                 message.queue.client.leases.recheck(message)
-                await conclude(self.app, execution, self._runner.threads, self._context)
+                await conclude(self.app, execution, self._runner.threads)
             return await self._execute_apart(message, is_suspect=True)
         finally:
             self._journal.finish(message)
