@@ -58,12 +58,14 @@ test: $(VENV)/ready
 	@$(BIN)/python -m tests.deploy.promtool
 	@$(BIN)/python -m tests.deploy.helm
 	@$(BIN)/python -m tests.console.browser
+	@$(BIN)/python -m tests.outbox.postgres
 	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
 	$(BIN)/python -m pytest -m "alone and not extended" $(ALONE)
 
 test-extended: $(VENV)/ready
 	@$(BIN)/python -m tests.chaos --install
 	@$(BIN)/python -m tests.deploy.helm
+	@$(BIN)/python -m tests.outbox.postgres
 	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
 	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
 
@@ -91,7 +93,7 @@ test-terraform: $(VENV)/ready
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
 	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
 lock:
-	$(LOCK) --extra tracing --extra s3 --group dev --output-file requirements.lock
+	$(LOCK) --extra tracing --extra s3 --extra outbox --group dev --output-file requirements.lock
 	$(LOCK) --extra s3 --constraint requirements.lock --output-file requirements-node.lock
 
 bench: $(VENV)/ready
@@ -105,6 +107,10 @@ bench-sizes: $(VENV)/ready
 
 bench-backup: $(VENV)/ready
 	$(BIN)/python -m benchmarks.backup $(BACKUP)
+
+bench-outbox: $(VENV)/ready
+	@$(BIN)/python -m tests.outbox.postgres
+	$(BIN)/python -m benchmarks.outbox $(OUTBOX)
 
 bench-scale: $(VENV)/ready
 	$(BIN)/python -m benchmarks.scale $(SCALE)

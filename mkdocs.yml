@@ -48,6 +48,7 @@ nav:
       - use/tasks.md
       - use/workers.md
       - use/workflows.md
+      - use/outbox.md
       - use/testing.md
       - use/sqs.md
       - use/sns.md

@@ -22,6 +22,7 @@ from trimaran.adapters.django_attempt import run_attempt
 from trimaran.adapters.django_results import ATTRIBUTE, fetch, to_result
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Duration, Options
+from trimaran.outbox.django import Outbox
 from trimaran.tasks.app import App
 from trimaran.tasks.retries import Backoff, RetryOn
 
@@ -58,7 +59,7 @@ class TrimaranBackend(BaseTaskBackend):
     """A task backend that supports `run_after`, coroutines, results and priorities.
 
     Its `OPTIONS` are `URL`, `KEY`, `CA` and `ENQUEUE_TIMEOUT`, which correspond to the arguments of `App`, and
-    `QUEUE_SETTINGS`, `PRIORITIES` and `MODULES`.
+    `QUEUE_SETTINGS`, `PRIORITIES`, `MODULES` and `OUTBOX`.
     """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
@@ -74,7 +75,7 @@ class TrimaranBackend(BaseTaskBackend):
         self.app.register(task)
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
-        """Enqueue a task, and return its `TaskResult` once a majority of the replicas has it on disk."""
+        """Enqueue a task, and return its `TaskResult` once it is in the outbox or on a majority of the replicas."""
         self.validate_task(task)
         facts = {"priority": task.priority, "queue_name": task.queue_name, "enqueued_at": datetime.now(UTC).isoformat()}
         options = Options(priority=self.app.priorities.level(task.priority))
@@ -84,8 +85,10 @@ class TrimaranBackend(BaseTaskBackend):
         result = to_result(self, facts | {"args": list(args), "kwargs": dict(kwargs)}, "", "READY", task)
         sender = self.app.tasks[PLAIN if self.app.register(task).timeout_s is None else TIMED]
         call = json.loads(json.dumps([task.module_path, result.args, result.kwargs]))  # Keys become text.
-        job = sender.using(queue=sanitize_name(task.queue_name), **options).enqueue(*call)
-        object.__setattr__(result, "id", f"{job.queue}:{job.id}")
+        queue, outbox = sanitize_name(task.queue_name), self.options.get("OUTBOX")
+        with_options = sender.using(queue=queue, **options)
+        job = Outbox(outbox).enqueue(with_options.bind(*call)) if outbox else with_options.enqueue(*call)
+        object.__setattr__(result, "id", f"{queue}:{job.id}")
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -95,7 +98,7 @@ class TrimaranBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> Any:
         """Return the current `TaskResult` of a task. Raises `TaskResultDoesNotExist` if the id is unknown."""
-        record, status = fetch(self.app.client, str(result_id))
+        record, status = fetch(self.app.client, str(result_id), self.options.get("OUTBOX"))
         return to_result(self, record, result_id, status)
 
 

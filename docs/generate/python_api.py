@@ -20,6 +20,8 @@ _MODULES: dict[str, tuple[str, ...] | None] = {
     "trimaran.client.blocking": ("Transaction",),
     "trimaran.client.messages": ("AsyncTransaction",),
     "trimaran.tasks": None,
+    "trimaran.outbox": None,
+    "trimaran.outbox.sqlalchemy": None,
     "trimaran.testing": None,
     "trimaran.fixtures": ("trimaran_client", "trimaran_app"),
 }
@@ -43,7 +45,8 @@ def blocks() -> list[str]:
                 sections += _member(each, value)
     return [
         "# Python API",
-        prose("""[Python client](../use/python.md), [Tasks](../use/tasks.md) and [Testing](../use/testing.md) introduce
+        prose("""[Python client](../use/python.md), [Tasks](../use/tasks.md), [Outbox](../use/outbox.md) and
+            [Testing](../use/testing.md) introduce
             these modules. A `Duration` is a number of seconds or a `timedelta`. The integrations have their own pages:
             [Celery](../use/celery.md), [Django](../use/django.md), [Dramatiq](../use/dramatiq.md) and
             [Taskiq](../use/taskiq.md)."""),

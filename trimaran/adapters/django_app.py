@@ -20,6 +20,7 @@ from django.utils.module_loading import module_has_submodule
 
 from trimaran.adapters.django_api import InvalidTask, signals
 from trimaran.adapters.django_attempt import keep_records, like_a_request
+from trimaran.adapters.django_outbox import outbox_database
 from trimaran.adapters.django_priorities import Priorities
 from trimaran.adapters.django_results import Record, load_task, to_note
 from trimaran.client.aliases import DJANGO_OPTIONS, translate
@@ -74,8 +75,10 @@ class DjangoApp(App):
             queues=dict.fromkeys(queues, self._queue_settings),
             middleware=[keep_records],
             enqueue_timeout=options.get("ENQUEUE_TIMEOUT"),
+            outbox=outbox_database(options) if options.get("OUTBOX") else None,
         )
-        self.relay: Callable[[Callable[[], Any]], Any] | None = None
+        self.alias: str = backend.alias
+        self.in_test_thread: Callable[[Callable[[], Any]], Any] | None = None
         """If set, it runs the project's code in place of the worker's threads, and manages the database connections."""
         self.reported_failures: set[str] = set()
         """The result ids of failed tasks for which `task_finished` has been sent, until their failure hook runs."""
@@ -123,8 +126,8 @@ class DjangoApp(App):
         self.task(name=name, **options)(run).signature = _RecordSignature(run, name)
 
     def _call(self, function: Callable[[], Any]) -> Any:
-        if self.relay is not None:
-            return self.relay(function)
+        if self.in_test_thread is not None:
+            return self.in_test_thread(function)
         with like_a_request():
             return function()
 

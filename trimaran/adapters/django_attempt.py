@@ -73,7 +73,9 @@ def run_attempt(backend: Any, path: str, args: list[Any], kwargs: dict[str, Any]
 
     def finish(status: str) -> None:
         record["finished_at"] = _now(record["last_attempted_at"])
-        if backend.app.relay is None:  # The task may have broken or outlasted the connection that receivers use.
+        if (
+            backend.app.in_test_thread is None
+        ):  # The task may have broken or outlasted the connection that receivers use.
             close_old_connections()
         if message.is_held:  # Otherwise the attempt has timed out or was cancelled, and its outcome does not count.
             signals.task_finished.send_robust(type(backend), task_result=to_result(backend, record, result_id, status))

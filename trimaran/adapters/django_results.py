@@ -1,7 +1,8 @@
 """Django's `TaskResult`, built from a task's message and from the record that a worker stores as its note.
 
 A record is a JSON object with the call (`task`, `args`, `kwargs`), its options (`priority`, `queue_name`, `run_after`),
-the `TIMES`, `worker_ids`, `errors`, and after a success `return`. Earlier releases use the same format.
+the `TIMES`, `worker_ids`, `errors`, and after a success `return`. Earlier releases use the same format. A task that
+came through the outbox has an `outbox_id`, which replaces the message's id in the id of its result.
 """
 
 import builtins
@@ -15,11 +16,13 @@ from typing import Any
 from django.utils.module_loading import import_string
 
 from trimaran.adapters.django_api import base, exceptions
+from trimaran.adapters.django_outbox import waiting_message
 from trimaran.adapters.payloads import ResultNotStored
 from trimaran.client.blocking import Client
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import NOTE_BYTES_MAX
 from trimaran.client.names import NAME, sanitize_name
+from trimaran.outbox.rows import ID_ATTRIBUTE
 
 Record = dict[str, Any]
 ATTRIBUTE = "django"
@@ -29,6 +32,7 @@ TRACEBACK_CHARACTERS_MAX = 20_000
 SHORT_TRACEBACK_CHARACTERS = 300
 ERRORS_MAX = 20
 """A record that is too large keeps only this many of its latest errors, with short tracebacks."""
+_OUTBOX_ID = re.compile("[0-9a-f-]{36}")
 
 
 class TaskResult(base.TaskResult):
@@ -57,6 +61,8 @@ def new_record(path: str, args: Any, kwargs: Any, message: dict[str, Any]) -> Re
     """Return the record of a call that has not run yet."""
     record = {"task": path, "args": args, "kwargs": kwargs, "errors": [], "enqueued_at": message["timestamp"]}
     options: Record = json.loads(message["attributes"].get(ATTRIBUTE, "{}"))
+    if ID_ATTRIBUTE in message["attributes"]:
+        record["outbox_id"] = message["attributes"][ID_ATTRIBUTE]
     return record | options
 
 
@@ -86,10 +92,17 @@ def _fits(note: str) -> bool:
     return len(note.encode()) <= NOTE_BYTES_MAX
 
 
-def fetch(client: Client, result_id: str) -> tuple[Record, str]:
-    """Return a task's current record and status. Raises `TaskResultDoesNotExist`."""
+def fetch(client: Client, result_id: str, outbox: str | None = None) -> tuple[Record, str]:
+    """Return a task's current record and status. `outbox` is a database's alias. Raises `TaskResultDoesNotExist`."""
     queue, _, number = result_id.rpartition(":")
     missing = exceptions.TaskResultDoesNotExist(result_id)
+    if NAME.fullmatch(queue) and _OUTBOX_ID.fullmatch(number):
+        try:  # A row is deleted only after it was sent, so look into the table first.
+            if outbox and (waiting := waiting_message(outbox, queue, number)):
+                return _update({}, waiting), "READY"
+            number = str(client.request("GET", f"/v1/queues/{queue}/await?key={number}")["message_id"])
+        except (NotFound, ValueError, TypeError, KeyError):
+            raise missing from None
     if not (NAME.fullmatch(queue) and re.fullmatch("[1-9][0-9]{0,14}", number)):
         raise missing
     # Fetch the message first: if the task finishes between the requests, the second one returns its result.
@@ -153,9 +166,10 @@ def _exception_path(reason: str) -> str:
 
 def to_result(backend: Any, record: Record, result_id: str, status: str, task: Any = None) -> Any:
     """Return the `TaskResult` for a record. Raises `TypeError` if an argument is not JSON serializable."""
+    queue = result_id.rpartition(":")[0]
     result = TaskResult(
-        task=task or _task(backend, record, result_id.rpartition(":")[0]),
-        id=result_id,
+        task=task or _task(backend, record, queue),
+        id=f"{queue}:{record['outbox_id']}" if "outbox_id" in record else result_id,
         status=base.TaskResultStatus(status),
         args=record["args"],
         kwargs=record["kwargs"],

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import re
 import sys
 from collections.abc import Sequence
 from typing import Annotated, Literal
@@ -11,9 +9,8 @@ from typing import Annotated, Literal
 from cyclopts import Parameter, Token, validators
 
 from trimaran.api.input.values import parse_size
-from trimaran.cli.terminal.ca import ca_file
-from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Duration, UsageError
-from trimaran.cli.terminal.saved_key import VARIABLE, saved_key
+from trimaran.cli.terminal.output import CommandError, Duration, UsageError
+from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks import command
@@ -26,13 +23,6 @@ LEASE_MS_MAX = 12 * 3600 * 1000
 
 def _read_size(_: type, tokens: Sequence[Token]) -> int:
     return parse_size(tokens[0].value)
-
-
-def _read_address(text: str) -> tuple[str, int]:
-    found = re.fullmatch(r"\[?(.+?)]?:([0-9]{1,5})", text)
-    if found is None or not 0 < int(found[2]) < 65536:
-        raise UsageError(f"--http {text!r} is not an address: give HOST:PORT, such as 127.0.0.1:9700")
-    return found[1], int(found[2])
 
 
 def work(
@@ -60,9 +50,7 @@ def work(
             help="Replace a process whose resident memory exceeds this size, such as 500MB.",
         ),
     ] = None,
-    http: Annotated[
-        str | None, Parameter(metavar="HOST:PORT", help="Serve /healthz, /readyz and /metrics at this address.")
-    ] = None,
+    http: Http = None,
     log_level: Annotated[
         Literal["debug", "info", "warning", "error"] | None,
         Parameter(help="The lowest level to log. Default: the application's, or info if it configures no logging."),
@@ -70,6 +58,7 @@ def work(
     reload: Annotated[
         bool, Parameter(help="Restart when a Python file under the current directory changes. For development.")
     ] = False,
+    no_relay: Annotated[bool, Parameter(help="Do not relay the application's outbox.")] = False,
 ) -> int:
     """Run a worker for an application's tasks.
 
@@ -96,13 +85,11 @@ def work(
         tasks_max=max_tasks or 0,
         memory_bytes_max=max_memory or 0,
         log_level=log_level,
-        http=None if http is None else _read_address(http),
+        http=None if http is None else read_address(http),
         reload=reload,
+        relays_outbox=not no_relay,
     )
-    if key := saved_key():  # The application's clients use the CLI's saved key too.
-        os.environ[VARIABLE] = key
-    if authority := ca_file():
-        os.environ[CA_VARIABLE] = str(authority)
+    export_credentials()
     try:
         return command.run(options, processes)
     except ValueError as error:

@@ -7,7 +7,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
 from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
@@ -30,6 +30,11 @@ from trimaran.tasks.timing import schedule_times
 from trimaran.tasks.unique import Collisions
 from trimaran.tasks.workflows.builder import Member, Workflow
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, WorkflowRef
+
+if TYPE_CHECKING:
+    from sqlalchemy import URL, Engine
+
+    from trimaran.outbox.database import Database
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -69,6 +74,8 @@ class App(Aliased):
             never collapse. By default, all tasks of a queue share their keys.
         strict_names: Whether registering a function's name twice raises `ValueError`. By default, the second task
             replaces the first, with a warning. A module or a notebook cell can always be run again.
+        outbox: The SQLAlchemy URL or blocking `Engine` of a database whose outbox `trimaran work` relays. It does not
+            affect `Task.enqueue`.
     """
 
     def __init__(
@@ -83,12 +90,14 @@ class App(Aliased):
         enqueue_timeout: Duration | None = None,
         unique_per_task: bool = False,
         strict_names: bool = False,
+        outbox: str | URL | Engine | Database | None = None,
     ) -> None:
         self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000
         if self.enqueue_timeout_s is not None and self.enqueue_timeout_s <= 0:
             raise ValueError(f"enqueue_timeout must be positive, not {enqueue_timeout!r}")
         self.queue, self.queues = queue, dict(queues or {})
         self.unique_per_task, self._strict_names = unique_per_task, strict_names
+        self.outbox = outbox
         self._origins: dict[str, Origin] = {}
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}

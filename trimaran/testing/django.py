@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
@@ -12,11 +12,15 @@ from threading import RLock
 from typing import Any, Self
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 
-from trimaran.adapters.django_api import signals, tasks
+from trimaran.adapters.django_api import exceptions, signals, tasks
 from trimaran.adapters.django_app import OBSERVERS, DjangoApp
+from trimaran.client.background import in_background
 from trimaran.client.options import Duration
 from trimaran.django import TrimaranBackend
+from trimaran.outbox.django.database import DjangoDatabase, execute
+from trimaran.outbox.relay import Relay
 from trimaran.testing.cluster import IDLE_TIMEOUT_S, InMemoryCluster, TestClient
 
 __all__ = ["InMemoryTasks", "TasksTestMixin"]
@@ -80,9 +84,12 @@ class InMemoryTasks:
         Args:
             task: List only the results of this task.
         """
-        results = [each for each in self._enqueued if task is None or each.task.func is task.func]
-        for result in results:
-            result.refresh()
+        results = []
+        for result in self._enqueued:
+            if task is None or result.task.func is task.func:
+                with suppress(exceptions.TaskResultDoesNotExist):  # Its row in the outbox was rolled back.
+                    result.refresh()
+                    results.append(result)
         return results
 
     def advance_time(self, duration: Duration) -> None:
@@ -97,8 +104,8 @@ class InMemoryTasks:
             app.import_tasks()
             if app not in self._clients:  # The imports may have created a backend.
                 self._clients[app] = self._stack.enter_context(InMemoryCluster(app, worker=False))
-                self._stack.callback(setattr, app, "relay", app.relay)
-                app.relay = self._relay
+                self._stack.callback(setattr, app, "in_test_thread", app.in_test_thread)
+                app.in_test_thread = self._in_test_thread
 
     def _remember(self, sender: type, task_result: Any, **_: Any) -> None:
         if issubclass(sender, TrimaranBackend):
@@ -109,14 +116,31 @@ class InMemoryTasks:
         count = -1
         while count < len(self._enqueued):
             count = len(self._enqueued)
-            for client in list(self._clients.values()):
+            for app, client in list(self._clients.items()):
+                if isinstance(app.outbox, DjangoDatabase):
+                    database = _TestDatabase(app.outbox, self._in_test_thread)
+                    queues = {each.id.rpartition(":")[0] for each in self._enqueued if each.backend == app.alias}
+                    in_background(Relay(database, client.url).drain(queues))
                 client.run_until_idle(**options)
 
-    def _relay(self, function: Callable[[], Any]) -> Any:
+    def _in_test_thread(self, function: Callable[[], Any]) -> Any:
         """Have the test's thread call a function, and wait for it. Called in the worker's threads."""
         future: Future[Any] = Future()
         self._work.put(partial(copy_context().run, _call, function, future))
         return future.result()
+
+
+class _TestDatabase:
+    """A `Database` that uses the test's connection, and so sees the rows of its transaction."""
+
+    def __init__(self, outbox: DjangoDatabase, in_test_thread: Callable[[Callable[[], Any]], Any]) -> None:
+        self.dialect, self._alias, self._in_test_thread = outbox.dialect, outbox.alias, in_test_thread
+
+    def execute(self, sql: str, parameters: Mapping[str, Any]) -> Any:
+        return self._in_test_thread(lambda: execute(connections[self._alias], sql, parameters))
+
+    def close(self) -> None:
+        """The test's connection stays open."""
 
 
 def _call(function: Callable[[], Any], future: Future[Any]) -> None:

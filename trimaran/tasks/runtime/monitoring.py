@@ -47,6 +47,14 @@ class Status(NamedTuple):
     stats: Stats
 
 
+class Report(NamedTuple):
+    """The responses of the three routes. A check passes if its reason is empty."""
+
+    unhealthy: str
+    unready: str
+    metrics: str
+
+
 def render(status: Status) -> str:
     """Return the metrics in Prometheus's text format."""
     stats = status.stats
@@ -89,22 +97,22 @@ def _labels(**labels: str) -> str:
 
 
 @asynccontextmanager
-async def serve(address: tuple[str, int], status: Callable[[], Status]) -> AsyncIterator[None]:
+async def serve(address: tuple[str, int], report: Callable[[], Report]) -> AsyncIterator[None]:
     """Serve `/healthz`, `/readyz` and `/metrics`. Raises `TrimaranError` if the address cannot be used."""
     from aiohttp import web
 
-    def check(is_ok: bool, problem: str) -> web.Response:
-        return web.Response(text="ok\n") if is_ok else web.Response(status=503, text=f"{problem}\n")
+    def check(problem: str) -> web.Response:
+        return web.Response(status=503, text=f"{problem}\n") if problem else web.Response(text="ok\n")
 
     async def health(_: web.Request) -> web.Response:
-        return check(status().is_healthy, "no worker process is running")
+        return check(report().unhealthy)
 
     async def readiness(_: web.Request) -> web.Response:
-        return check(status().ready_processes > 0, "no worker process is taking tasks")
+        return check(report().unready)
 
     async def metrics(_: web.Request) -> web.Response:
         content_type = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
-        return web.Response(body=render(status()).encode(errors="replace"), headers=content_type)
+        return web.Response(body=report().metrics.encode(errors="replace"), headers=content_type)
 
     app = web.Application()
     app.add_routes([web.get("/healthz", health), web.get("/readyz", readiness), web.get("/metrics", metrics)])

@@ -27,6 +27,7 @@ class WorkerOptions(NamedTuple):
     log_level: str | None = None
     http: tuple[str, int] | None = None
     reload: bool = False
+    relays_outbox: bool = True
 
 
 class AppNotFound(ValueError):

@@ -62,6 +62,7 @@ class _Process:
         self.heard_s, self.grace_end_s = -math.inf, math.inf
         self.extended_s = -math.inf
         self.running = 0
+        self.outbox_metrics = ""
         self.was_blocked = False
         self.error: Exception | None = None
 
@@ -97,7 +98,7 @@ class Supervisor:
         signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(self._interrupt))
         async with AsyncExitStack() as stack:
             if self._options.http:
-                await stack.enter_async_context(monitoring.serve(self._options.http, self._status))
+                await stack.enter_async_context(monitoring.serve(self._options.http, self._report))
             if self._options.reload:
                 stack.callback(asyncio.create_task(reload.watch(self._reload)).cancel)
             while self._fill_slots():
@@ -178,6 +179,8 @@ class Supervisor:
                     process.heard_s = self._heard_s = time.monotonic()
                     if stats is not None:
                         self._stats.merge(stats)
+                case ("outbox", metrics):
+                    process.outbox_metrics = metrics
                 case ("loaded", connection):
                     process.is_loaded, process.heard_s = True, time.monotonic()
                     if self._client is None or self._options.reload:
@@ -314,6 +317,14 @@ class Supervisor:
             process.child.send("stop" if grace_s else "force_stop")
         else:  # It is still importing the application, so it has fetched nothing.
             process.child.kill()
+
+    def _report(self) -> monitoring.Report:
+        status, latest = self._status(), max(self._processes, key=lambda each: each.heard_s, default=None)
+        return monitoring.Report(
+            unhealthy="" if status.is_healthy else "no worker process is running",
+            unready="" if status.ready_processes else "no worker process is taking tasks",
+            metrics=monitoring.render(status) + ("" if latest is None else latest.outbox_metrics),
+        )
 
     def _status(self) -> monitoring.Status:
         ready = [each for each in self._processes if each.is_ready and not (each.is_leaving or each.child.has_exited)]

@@ -5,6 +5,7 @@ It sends these events to the supervisor:
 - `("loaded", connection)` when it has imported the application, with the arguments for a client.
 - `("ready", queues)` when it starts to fetch.
 - `("heartbeat", running, stats)` several times a second.
+- `("outbox", metrics)` with each heartbeat, if it runs a relay and metrics are served.
 - `("retiring", reason)` when it takes no more tasks and should be replaced.
 - `("failed", is_usage_error, text)` if it cannot work at all.
 - `("stopped", was_interrupted)` when it has shut down. An exit without this event is a crash.
@@ -32,6 +33,8 @@ import msgspec
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
+from trimaran.outbox import metrics as outbox_metrics
+from trimaran.outbox.relay import Relay
 from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
@@ -120,7 +123,14 @@ class SupervisedWorker(Worker):
     """The worker of a worker process. If `is_temporary`, it only runs the suspects that it finds in the journal."""
 
     def __init__(
-        self, app: App, options: WorkerOptions, parent: Parent, journal: Journal, turn: Turn, is_temporary: bool
+        self,
+        app: App,
+        options: WorkerOptions,
+        parent: Parent,
+        journal: Journal,
+        turn: Turn,
+        is_temporary: bool,
+        relay: Relay | None,
     ) -> None:
         super().__init__(
             app, concurrency=options.concurrency, queues=options.queues, grace=options.grace_s, lease=options.lease_s
@@ -129,6 +139,7 @@ class SupervisedWorker(Worker):
         self._inherited, self._journal, self._name = journal, JournalWriter(journal), journal.consumer
         self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
         self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait)
+        self._relay = relay
         self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
         self._tasks_max = options.tasks_max or math.inf
         self._killable = {
@@ -137,6 +148,17 @@ class SupervisedWorker(Worker):
             if task.timeout_s is not None and not inspect.iscoroutinefunction(task.function)
         }
         """The tasks that always run in a task process, because a thread cannot be stopped at their timeout."""
+
+    async def run(self) -> None:
+        """Run tasks, and the relay until they have finished. See `Worker.run`."""
+        if self._relay is None:
+            return await super().run()
+        relaying = asyncio.create_task(self._relay.run())
+        try:
+            await super().run()
+        finally:
+            self._relay.stop()
+            await relaying
 
     def retire(self, reason: str) -> None:
         """Take no more tasks, and exit when the running ones have finished. The supervisor starts a replacement."""
@@ -164,6 +186,8 @@ class SupervisedWorker(Worker):
         self._parent.send("heartbeat", self._busy, stats)
         if stats is not None:
             self._runner.stats = Stats()
+            if self._relay is not None:
+                self._parent.send("outbox", outbox_metrics.render(self._relay.lag))
 
     async def _start_fetching(self, client: AsyncClient) -> None:
         client.leases.is_shared = True
@@ -244,6 +268,7 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
     logs.install_default_handler()
     try:
         app = find_app(options.target)
+        relay = Relay(app.outbox, **app.connection) if app.outbox and options.relays_outbox else None
     except (ValueError, TrimaranError) as error:
         if not isinstance(error, AppNotFound):
             traceback.print_exc()
@@ -254,7 +279,7 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
     from_environment = {"urls": "TRIMARAN_URL", "key": "TRIMARAN_KEY", "ca": "TRIMARAN_CA"}  # The import may set them.
     parent.send("loaded", {name: app.connection[name] or os.getenv(each) for name, each in from_environment.items()})
     _tune_garbage_collector()
-    run_loop(_work(parent, SupervisedWorker(app, options, parent, journal, turn, is_temporary)))
+    run_loop(_work(parent, SupervisedWorker(app, options, parent, journal, turn, is_temporary, relay)))
 
 
 def _tune_garbage_collector() -> None:

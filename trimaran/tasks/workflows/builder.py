@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.tasks.sending import Producer, encode_call, transact, within_timeout
+from trimaran.tasks.sending import Outgoing, Producer, encode_call, transact, within_timeout
 from trimaran.tasks.task import PREVIOUS, BoundTask, Task, TaskWithOptions
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, TaskRegistry, WorkflowJob, WorkflowRef
 from trimaran.tasks.workflows.plan import Context, Group, Node, Step, Use, advance, needs_input
@@ -58,14 +58,20 @@ class Workflow:
         return AsyncWorkflowJob(await self._send(await self._app.async_client()))
 
     async def _send(self, client: AsyncClient) -> WorkflowRef:
+        first, ref = await self.encode()
+        await within_timeout(self._app, transact(self._app, client, [first]))
+        return ref
+
+    async def encode(self) -> tuple[Outgoing, WorkflowRef]:
+        """Internal: return the message that starts a new run of the workflow, and the reference to that run."""
         planner = _Planner(self._app)
         nodes = await planner.nodes(self)
         if needs_input(nodes[0]):
             raise TypeError("the first step of a workflow has no previous result: give its arguments with task.bind()")
         planner.link(nodes, "result", "")
         workflow_id = uuid4().hex
-        await within_timeout(self._app, transact(self._app, client, advance(Context(workflow_id, nodes), None)))
-        return WorkflowRef(self._app, f"{workflow_id}:{planner.count}:{','.join(sorted(planner.queues))}")
+        (first,) = advance(Context(workflow_id, nodes), None)
+        return first, WorkflowRef(self._app, f"{workflow_id}:{planner.count}:{','.join(sorted(planner.queues))}")
 
 
 Member = BoundTask[Any] | Task[Any, Any, Any] | TaskWithOptions[Any, Any] | Workflow

@@ -1,0 +1,15 @@
+"""Settings of the project that tests/outbox/test_django.py runs. The test supplies the manual's settings."""
+
+import json
+import os
+from importlib.util import find_spec
+
+SECRET_KEY = "test"
+USE_TZ = True
+INSTALLED_APPS = ["shop", *([] if find_spec("django.tasks") else ["django_tasks"])]
+DATABASES = {
+    "default": json.loads(os.environ["SHOP_DATABASE"]),
+    "archive": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+}
+TASKS = {"default": {"BACKEND": "trimaran.django.TrimaranBackend", "OPTIONS": {"URL": os.environ["SHOP_URL"]}}}
+exec(os.environ["SHOP_SETTINGS"])

@@ -1,0 +1,63 @@
+"""The outbox with Django. It runs in subprocesses, because Django can be set up only once."""
+
+import asyncio
+import json
+import os
+import re
+from pathlib import Path
+
+import pytest
+from sqlalchemy import MetaData, inspect, make_url
+
+from tests.client.pages import read_page
+from tests.client.test_django import run_python
+from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, started
+from trimaran.outbox.sqlalchemy import outbox_table
+
+SETTINGS, USE = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[:2]
+MIGRATE = "import django.core.management; django.setup(); django.core.management.call_command('migrate', verbosity=0)\n"
+
+
+def project(database_url, url="http://127.0.0.1:1"):
+    parts = make_url(database_url)
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": parts.database}
+    if parts.host:
+        database |= {"ENGINE": "django.db.backends.postgresql", "HOST": parts.host, "PORT": parts.port, "USER": "shop"}
+    return os.environ | {
+        "DJANGO_SETTINGS_MODULE": "shop.settings",
+        "PYTHONPATH": str(Path(__file__).with_name("django_project")),
+        "SHOP_DATABASE": json.dumps(database),
+        "SHOP_SETTINGS": SETTINGS,
+        "SHOP_URL": url,
+    }
+
+
+def test_outbox_django_test_cases_pass(database_url):
+    assert "Ran 6 tests" in run_python(project(database_url), "-m", "django", "test", "shop.cases").stderr
+
+
+@only_postgres
+@pytest.mark.processes
+@pytest.mark.parametrize("command", ["work trimaran.django:default", "outbox relay --django"])
+async def test_outbox_django_commit_without_a_cluster_is_relayed_later(database_url, client, command):
+    result_id = run_python(project(database_url), "-c", f"{MIGRATE}{USE}print(result.id)").stdout.strip()
+    shop = Shop(database_url)
+    for table in outbox_table(MetaData()).metadata.tables.values():
+        columns = {(each["name"], each["nullable"]) for each in inspect(shop.engine).get_columns(table.name)}
+        assert columns == {(each.name, each.nullable) for each in table.columns}
+    with started(*TRIMARAN, *command.split(), env=project(database_url, client.url)) as process:
+        await shop.until_rows(0)
+        others = "datname = current_database() AND pid <> pg_backend_pid()"
+        assert shop.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}")
+        shop.send(["after a lost connection"])
+        shop.expire_claims()
+        await shop.until_rows(0)
+        queue, key = result_id.split(":")
+        if command.startswith("work"):
+            assert "Ahoy, Ann!" in (await client.queue(queue).wait_for(key=key, timeout=60))["note"]
+        else:
+            assert len(await client.queue(queue).find(key)) == 1
+        process.terminate()
+        assert await asyncio.to_thread(process.wait, 60) == 0
+    assert await bodies(client) == ['{"id":7}', "after a lost connection"]
+    shop.engine.dispose()

@@ -1,0 +1,190 @@
+"""The relay's rules: order, parked rows, waiting destinations and lag."""
+
+import asyncio
+import time
+from datetime import UTC, datetime
+
+import pytest
+from aiohttp import web
+
+from tests.client.test_nodes import other_server
+from tests.outbox.shop import Shop, bodies, only_postgres, only_sqlite, running, stored, until
+from trimaran import Full, NotFound, TrimaranError, Unavailable
+from trimaran.outbox import Relay, sender
+from trimaran.outbox.relay import open_database
+
+
+def numbers(count):
+    return [str(number) for number in range(count)]
+
+
+def insert(shop, **columns):
+    """Insert a row as a program in another language would."""
+    columns = {"uuid": "u", "destination": "queues/orders", "message": '{"body": "x"}'} | columns
+    shop.sql(f"INSERT INTO trimaran_outbox ({', '.join(columns)}) VALUES (:{', :'.join(columns)})", **columns)
+
+
+@pytest.mark.parametrize("count", [39, 40, 41, 95])
+async def test_outbox_keeps_the_order_across_batches_and_turns(shop, client, monkeypatch, count):
+    monkeypatch.setattr(sender, "BATCH_ROWS_MAX", 2)
+    shop.send(numbers(count))
+    assert await Relay(shop.url, client.url).drain() == count
+    assert await bodies(client) == numbers(count)
+
+
+@only_postgres
+async def test_outbox_sends_a_row_that_commits_after_one_with_a_higher_id(shop, client):
+    async with running(Relay(shop.url, client.url)):
+        with shop.transaction() as slow:
+            slow.send("orders", "late")
+            shop.send(["early"])
+            await shop.until_rows(0)
+        shop.send(["after the late one"])
+        await shop.until_rows(0)
+    assert await bodies(client) == ["early", "late", "after the late one"]
+
+
+async def test_outbox_parked_row_blocks_only_its_group(shop, client):
+    await client.queue("orders").create(body_bytes_max=1024)
+    await client.queue("mails").create()
+    large = "x" * 1025
+    shop.send(["a1", large, "a2"], group="a")
+    shop.send([large, *numbers(50)])
+    shop.send(["b1"], group="b")
+    shop.send(["mail"], "mails", group="a")
+    await Relay(shop.url, client.url).drain()
+    assert (await bodies(client), await bodies(client, "mails")) == (["a1", *numbers(50), "b1"], ["mail"])
+    assert ["body_bytes_max" in error for error in shop.errors()] == [True, True]
+    assert shop.count() == 3
+
+
+async def test_outbox_parks_malformed_rows_with_their_causes(shop, client):
+    cases = [
+        ({"message": ""}, "must be JSON objects"),
+        ({"message": '{"body": "a"}, {"body": "b"}'}, "must be JSON objects"),
+        ({"message": '{"body": "a", "attributes": null}'}, "must be JSON objects"),
+        ({"message": '{"body_json": ' + "[" * 100_000 + "]" * 100_000 + "}"}, "must be JSON objects"),
+        ({"message": "{}"}, "needs a body"),
+        ({"message": '{"body": "a", "col\\u0000our": 1}'}, "unknown field"),
+        ({"message": '{"body": "' + "x" * 8 * 2**20 + '"}'}, "more than 8,388,608 bytes"),
+        ({"format": 2}, "Upgrade the relay"),
+        ({"message_group": "g" * 129}, "group"),
+        ({"destination": "orders"}, "queues/NAME"),
+        ({"destination": "queues/orders/purge?"}, "queues/NAME"),
+        ({"destination": "queues/new", "queue_settings": '{"colour": 1}'}, "colour"),
+    ]
+    for columns, _ in cases:
+        insert(shop, **columns)
+    insert(shop, message='{"body_json": 0.10000000000000000001}', uuid="last")
+    await Relay(shop.url, client.url).drain()
+    for error, (_, cause) in zip(shop.errors(), cases, strict=True):
+        assert cause in error
+    (message,) = await stored(client)
+    assert (message["body"], message["attributes"]) == ("0.10000000000000000001", {"outbox-id": "last"})
+
+
+async def test_outbox_fills_a_queue_that_is_smaller_than_a_batch(shop, client):
+    await client.queue("orders").create(messages_max=7)
+    shop.send(numbers(10))
+    with pytest.raises(Full):
+        await Relay(shop.url, client.url).drain()
+    assert (await bodies(client), shop.errors()) == (numbers(7), [])
+    await client.queue("orders").purge()
+    await Relay(shop.url, client.url).drain()
+    assert await bodies(client) == ["7", "8", "9"]
+
+
+async def test_outbox_missing_queue_delays_no_other_and_shows_as_lag(shop, client, caplog):
+    insert(shop, message="", created_at="1991-01-01 00:00:00", error="parked")
+    insert(shop, destination="queues/missing", created_at="2021-01-01 00:00:00")
+    shop.send(["sloop"])
+    async with running(Relay(shop.url, client.url)) as relay:
+        await shop.until_rows(2)
+        await until(lambda: "no such queue" in caplog.text and relay.lag, "the relay reports the queue")
+        since_2021_s = time.time() - datetime(2021, 1, 1, tzinfo=UTC).timestamp()
+        assert relay.lag == (pytest.approx(since_2021_s, abs=24 * 3600), 1)
+        await client.queue("missing").create()
+        await shop.until_rows(1)
+    assert (await bodies(client), await bodies(client, "missing")) == (["sloop"], ["x"])
+
+
+@only_sqlite
+async def test_outbox_hanging_destination_keeps_its_claim_and_delays_no_other(shop, monkeypatch):
+    monkeypatch.setattr(sender, "RENEW_S", 0.01)
+    has_arrived, may_respond = asyncio.Event(), asyncio.Event()
+
+    async def node(request):
+        if "slow" in request.path:
+            has_arrived.set()
+            await may_respond.wait()
+        return web.json_response({"messages": [{"message_id": 1}]})
+
+    shop.send(["x"], "slow")
+    async with other_server(node) as url, running(Relay(shop.url, url)):
+        await has_arrived.wait()
+        shop.send(["x"])
+        await shop.until_rows(1)
+        shop.expire_claims()
+        renewed = "SELECT 1 FROM trimaran_outbox_claim WHERE destination = 'queues/slow' AND claimed_at > '2002-01'"
+        await until(lambda: shop.sql(renewed), "the claim is renewed")
+        assert await Relay(shop.url, url).drain() == 0
+        may_respond.set()
+        await shop.until_rows(0)
+
+
+@only_sqlite
+@pytest.mark.parametrize(
+    ("status", "body"),
+    [(200, ""), (200, "{}"), (200, "<html>"), (302, ""), (400, "no"), (403, ""), (500, ""), (507, "")],
+)
+async def test_outbox_keeps_a_batch_and_its_key_unless_a_node_confirms_or_rejects_it(shop, status, body):
+    requests = []
+
+    async def proxy(request):
+        requests.append((request.headers["Idempotency-Key"], await request.read()))
+        return web.Response(status=status, text=body)
+
+    async with other_server(proxy) as url:
+        for _ in range(2):
+            shop.send(["a", "b"])
+            with pytest.raises(TrimaranError):
+                await Relay(shop.url, url).drain()
+    assert requests == [requests[0]] * 2
+    assert (shop.count(), shop.errors()) == (4, [])
+
+
+@only_sqlite
+async def test_outbox_relay_without_a_node_yields_to_another(shop, client):
+    shop.send(["sloop"])
+    with pytest.raises(Unavailable):
+        await Relay(shop.url, "http://127.0.0.1:1").drain()
+    assert await Relay(shop.url, client.url).drain() == 1
+
+
+async def test_outbox_follows_an_operators_correction_of_a_destination(shop, client):
+    shop.send(["sloop"], "boats")
+    with pytest.raises(NotFound):
+        await Relay(shop.url, client.url).drain()
+    shop.sql("UPDATE trimaran_outbox SET destination = 'queues/orders'")
+    await client.queue("boats").create()
+    shop.send(["yawl"], "boats")
+    await Relay(shop.url, client.url).drain()
+    assert (await bodies(client), await bodies(client, "boats")) == (["sloop"], ["yawl"])
+
+
+@only_sqlite
+async def test_outbox_polling_behind_a_parked_row_only_reads(shop, client):
+    insert(shop, message_group="a", error="parked")
+    shop.send(["blocked"], group="a")
+    read_only = open_database(shop.url.replace("sqlite:///", "sqlite:///file:") + "?mode=ro&uri=true")
+    assert await Relay(read_only, client.url).drain() == 0
+
+
+async def test_outbox_relay_waits_for_the_migration(database_url, client, caplog):
+    async with running(Relay(database_url, client.url)) as relay:
+        await until(lambda: "add outbox_table(metadata)" in caplog.text, "the relay names the remedy")
+        assert relay.lag is None
+        shop = Shop(database_url)
+        shop.send(["sloop"])
+        await shop.until_rows(0)
+    shop.engine.dispose()

@@ -1,0 +1,216 @@
+"""`trimaran outbox`: runs the relay of a transactional outbox, and shows and repairs its rows."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from typing import Annotated, Any, TypeVar
+
+from cyclopts import App, Parameter, validators
+
+from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.services import Http, export_credentials, read_address
+from trimaran.client.errors import TrimaranError
+from trimaran.outbox import metrics
+from trimaran.outbox.database import Database
+from trimaran.outbox.relay import Relay, open_database
+from trimaran.outbox.store import Backlog, ParkedRow, Store
+from trimaran.tasks.runtime import logs, monitoring
+
+T = TypeVar("T")
+PARKED_SHOWN_MAX = 100
+DatabaseUrl = Annotated[
+    str | None, Parameter(env_var="TRIMARAN_OUTBOX", metavar="URL", help="The SQLAlchemy URL of the database.")
+]
+Django = Annotated[bool, Parameter(help="Use the database and the cluster in DJANGO_SETTINGS_MODULE instead.")]
+Using = Annotated[
+    str | None, Parameter(help="With --django, the database's alias. Default: the task backend's OUTBOX, or default.")
+]
+RowId = Annotated[int, Parameter(validator=validators.Number(gte=1, lt=2**63), help="The ids of parked rows.")]
+All = Annotated[bool, Parameter(name="--all", help="All parked rows.")]
+
+outbox = App(
+    name="outbox",
+    help="""Relay the messages that an application commits to its database.
+
+    ```
+    trimaran outbox relay --database postgresql://shop@db/shop
+    trimaran outbox status --django
+    ```
+    """,
+)
+
+
+@outbox.command
+def relay(
+    *,
+    database: DatabaseUrl = None,
+    django: Django = False,
+    using: Using = None,
+    url: Annotated[
+        str | None, Parameter(help="URLs of the nodes, comma-separated. Default: the task backend's, or TRIMARAN_URL.")
+    ] = None,
+    http: Http = None,
+) -> int:
+    """Send committed rows to the cluster until SIGTERM or Ctrl-C. Run two relays for availability.
+
+    ```
+    trimaran outbox relay --database postgresql://shop@db/shop --http 127.0.0.1:9701
+    ```
+    """
+    address = None if http is None else read_address(http)
+    export_credentials()
+    logs.install_default_handler()
+    opened, options = _open(database, django, using)
+    logs.set_levels(None)
+    try:
+        running = Relay(opened, url or options.get("URL"), key=options.get("KEY"), ca=options.get("CA"))
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+    try:
+        asyncio.run(_run_relay(running, address))
+    except TrimaranError as error:
+        raise CommandError(str(error)) from error
+    return Exit.DONE
+
+
+async def _run_relay(running: Relay, address: tuple[str, int] | None) -> None:
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(running.stop))
+
+    def report() -> monitoring.Report:
+        unready = "the relay cannot read the outbox" if running.lag is None else ""
+        return monitoring.Report(unhealthy="", unready=unready, metrics=metrics.render(running.lag))
+
+    async with AsyncExitStack() as stack:
+        if address is not None:
+            await stack.enter_async_context(monitoring.serve(address, report))
+        await running.run()
+
+
+@outbox.command
+def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None, json: Json = False) -> int:
+    """Show each destination's backlog and lag, and the oldest 100 parked rows.
+
+    ```
+    trimaran outbox status --database postgresql://shop@db/shop
+    ```
+    """
+
+    async def read(store: Store) -> tuple[list[Backlog], list[ParkedRow]]:
+        return await store.backlogs(), await store.parked(PARKED_SHOWN_MAX)
+
+    backlogs, parked = _with_store(_open(database, django, using)[0], read)
+    if json:
+        print_json({"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]})
+    elif not backlogs:
+        print_line("The outbox is empty.")
+    else:
+        rows = [(each.destination, each.waiting, each.parked, f"{each.lag_s:,.0f} s", each.error) for each in backlogs]
+        print_table(("destination", "waiting", "parked", "lag", "error"), rows, numbers=("waiting", "parked", "lag"))
+        if parked:
+            details = [(str(row.id), row.destination, row.group, row.error) for row in parked]
+            print_table(("parked row", "destination", "group", "error"), details)
+            print_line("Remove the cause and run `trimaran outbox retry ID`, or run `trimaran outbox discard ID`.")
+    return Exit.DONE
+
+
+@outbox.command
+def retry(
+    *ids: RowId,
+    all_: All = False,
+    database: DatabaseUrl = None,
+    django: Django = False,
+    using: Using = None,
+    json: Json = False,
+) -> int:
+    """Let the relay send parked rows again.
+
+    ```
+    trimaran outbox retry 17 --django
+    ```
+    """
+    chosen = _chosen(ids, all_)
+    return _report("retried", ids, _with_store(_open(database, django, using)[0], lambda s: s.retry(chosen)), json)
+
+
+@outbox.command
+def discard(
+    *ids: RowId,
+    all_: All = False,
+    database: DatabaseUrl = None,
+    django: Django = False,
+    using: Using = None,
+    yes: Yes = False,
+    json: Json = False,
+) -> int:
+    """Delete parked rows without sending them, so that their groups continue.
+
+    ```
+    trimaran outbox discard 17 --django --yes
+    ```
+    """
+    chosen, (opened, _) = _chosen(ids, all_), _open(database, django, using)
+    confirm("The messages of these rows will never be sent.", yes=yes)
+    return _report("discarded", ids, _with_store(opened, lambda store: store.discard(chosen)), json)
+
+
+def _chosen(ids: tuple[int, ...], is_all: bool) -> tuple[int, ...] | None:
+    if bool(ids) == is_all:
+        raise UsageError("give either the ids of parked rows, which `trimaran outbox status` lists, or --all")
+    return ids or None
+
+
+def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool) -> int:
+    print_json({action: changed}) if as_json else print_line(f"Rows {action}: {len(changed):,}")
+    if others := sorted(set(ids) - set(changed)):
+        raise CommandError(f"not parked, and so unchanged: {', '.join(map(str, others))}. See: trimaran outbox status")
+    return Exit.DONE
+
+
+def _with_store(database: Database, work: Callable[[Store], Awaitable[T]]) -> T:
+    async def run() -> T:
+        store = Store(database)
+        try:
+            return await work(store)
+        finally:
+            await store.close()
+
+    try:
+        return asyncio.run(run())
+    except TrimaranError as error:
+        raise CommandError(str(error)) from error
+
+
+def _open(url: str | None, is_django: bool, alias: str | None) -> tuple[Database, dict[str, Any]]:
+    """Return the database, and the `OPTIONS` of its Django task backend."""
+    if is_django:
+        if url and url != os.environ.get("TRIMARAN_OUTBOX"):
+            raise UsageError("give either --django or --database, not both")
+        return _open_django(alias)
+    if alias is not None or not url:
+        raise UsageError("name the database with --database URL, or with --django and optionally --using ALIAS")
+    try:
+        return open_database(url), {}
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+
+
+def _open_django(alias: str | None) -> tuple[Database, dict[str, Any]]:
+    if not os.environ.get("DJANGO_SETTINGS_MODULE"):
+        raise UsageError("--django needs the project's settings: set DJANGO_SETTINGS_MODULE")
+    sys.path.insert(0, os.getcwd())
+    try:
+        from trimaran.adapters.django_outbox import load_project
+
+        return load_project(alias)
+    except ImportError as error:
+        raise UsageError(f"cannot load the Django project: {error}. Run this in its directory") from error
+    except ValueError as error:
+        raise UsageError(str(error)) from error

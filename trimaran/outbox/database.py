@@ -1,0 +1,51 @@
+"""The relay's interface to a database, which Django and SQLAlchemy implement."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol, runtime_checkable
+
+from trimaran.client.errors import TrimaranError
+
+ROWS, CLAIMS = "trimaran_outbox", "trimaran_outbox_claim"
+"""The names of the tables."""
+DIALECTS = ("postgresql", "sqlite")
+CONNECTION_TIMEOUTS = {
+    "connect_timeout": 10,
+    "keepalives_idle": 10,
+    "keepalives_interval": 5,
+    "tcp_user_timeout": 30_000,
+}
+"""Defaults for libpq. Without them, a relay would wait for hours on a database machine that has vanished."""
+
+
+class DatabaseError(TrimaranError):
+    """The outbox's database could not be reached, or rejected a statement."""
+
+
+@runtime_checkable
+class Database(Protocol):
+    """A blocking connection that reconnects after an error. Any thread may call it."""
+
+    dialect: str
+
+    def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        """Run and commit one statement with `:name` parameters, and return its rows. Raises `DatabaseError`."""
+
+    def close(self) -> None:
+        """Close the connection. The next statement opens another."""
+
+
+def check_dialect(dialect: str) -> str:
+    """Return the name of a supported database. Raises `ValueError` for any other."""
+    if dialect not in DIALECTS:
+        raise ValueError(f"the outbox does not support {dialect}: use PostgreSQL, or SQLite for development")
+    return dialect
+
+
+def database_error(error: BaseException, how_to_create: str) -> DatabaseError:
+    """Convert a driver's error, without the lines that quote the statement."""
+    cause = str(error).strip().partition("\n")[0] or type(error).__name__
+    if ROWS in cause and ("no such table" in cause or "does not exist" in cause):
+        return DatabaseError(f"the database has no outbox ({cause}): {how_to_create}")
+    return DatabaseError(f"cannot use the outbox's database: {cause}")

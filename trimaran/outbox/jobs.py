@@ -1,0 +1,125 @@
+"""Handles for tasks and workflows in the outbox. Their messages have no id yet, so they are found by a key."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+from typing import Any, Generic, NamedTuple, TypeVar, cast
+
+from trimaran.client.background import in_background
+from trimaran.client.client import AsyncClient
+from trimaran.client.errors import NotFound, Unavailable
+from trimaran.client.leases import now_s
+from trimaran.client.options import Duration, milliseconds
+from trimaran.tasks.app import App
+from trimaran.tasks.jobs import AsyncJob, Job
+from trimaran.tasks.status import observe
+from trimaran.tasks.task import Task
+
+T = TypeVar("T")
+H = TypeVar("H")
+POLL_MIN_S, POLL_MAX_S = 0.05, 1.0
+RESPONSE_S = 2.0
+"""The time that a request gets even if the caller's timeout is shorter."""
+
+
+class PendingRef(NamedTuple):
+    """Identifies a job, or the first message of a workflow if `task` is None. Without a `key`, it cannot be found."""
+
+    app: App
+    task: Task[Any, Any, Any] | None
+    id: str
+    queue: str
+    key: str | None
+
+    @classmethod
+    def of(cls, task: Task[Any, Any, Any], job_id: str, queue: str | None) -> PendingRef:
+        """Return the reference to a job that has no key of its own."""
+        return cls(cast(App, task.app), task, job_id, queue or task.queue, job_id)
+
+    async def message_id(self, client: AsyncClient, until_s: float) -> int:
+        """Wait until the message is in the cluster. See `OutboxJob.relayed`."""
+        if self.key is None:
+            raise ValueError("a job with its own key has no handle in the outbox: find it with queue.wait_for(key=…)")
+        pause_s = POLL_MIN_S
+        while True:
+            with suppress(NotFound, Unavailable, TimeoutError):
+                async with asyncio.timeout(None if until_s == math.inf else max(RESPONSE_S, until_s - now_s())):
+                    return (await observe(client, self.queue, self.key)).id
+            if now_s() >= until_s:
+                raise TimeoutError(
+                    f"job {self.id} has not been found in {self.queue}: check that its transaction has committed, and "
+                    "see `trimaran outbox status`"
+                )
+            await asyncio.sleep(min(pause_s, until_s - now_s()))
+            pause_s = min(1.5 * pause_s, POLL_MAX_S)
+
+
+def _deadline_s(timeout: Duration | None) -> float:
+    return math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
+
+
+def _remaining_s(until_s: float) -> float | None:
+    return None if until_s == math.inf else max(0.0, until_s - now_s())
+
+
+class OutboxJob(Generic[T, H]):
+    """A handle for a task or a workflow, returned by `Outbox.enqueue`. Wait on it only after the commit.
+
+    Attributes:
+        id: A task's id for `OutboxJob.of`, or a workflow's id for `App.workflow`.
+    """
+
+    def __init__(self, ref: PendingRef) -> None:
+        self._ref, self.id = ref, ref.id
+
+    @staticmethod
+    def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> OutboxJob[T, Job[T]]:
+        """Return a handle for a job that any process has put into the outbox. `queue` is that of `Task.job`."""
+        return OutboxJob(PendingRef.of(task, job_id, queue))
+
+    def relayed(self, timeout: Duration | None = None) -> H:
+        """Wait until the relay has sent the row, and return the ordinary `Job` or `WorkflowJob`.
+
+        Raises:
+            TimeoutError: The cluster does not have the job. It never will if the transaction was rolled back.
+            ValueError: The task was enqueued with a `key` of its own.
+        """
+        app, task, _, queue, _ = self._ref
+        message_id = in_background(self._ref.message_id(app.client.core, _deadline_s(timeout)))
+        return cast(H, app.workflow(self.id) if task is None else task.job(message_id, queue=queue))
+
+    def result(self, timeout: Duration | None = None) -> T:
+        """Wait for the result. The errors are those of `relayed` and of `Job.result`."""
+        until_s = _deadline_s(timeout)
+        return cast(Job[T], self.relayed(timeout)).result(_remaining_s(until_s))
+
+    def __repr__(self) -> str:
+        return f"<outbox job {self.id}>"
+
+
+class AsyncOutboxJob(Generic[T, H]):
+    """The asyncio version of `OutboxJob`, returned by `AsyncOutbox.enqueue`."""
+
+    def __init__(self, ref: PendingRef) -> None:
+        self._ref, self.id = ref, ref.id
+
+    @staticmethod
+    def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> AsyncOutboxJob[T, AsyncJob[T]]:
+        """See `OutboxJob.of`."""
+        return AsyncOutboxJob(PendingRef.of(task, job_id, queue))
+
+    async def relayed(self, timeout: Duration | None = None) -> H:
+        """Wait until the relay has sent the row, and return the ordinary `AsyncJob` or `AsyncWorkflowJob`."""
+        app, task, _, queue, _ = self._ref
+        message_id = await self._ref.message_id(await app.async_client(), _deadline_s(timeout))
+        return cast(H, app.aworkflow(self.id) if task is None else task.ajob(message_id, queue=queue))
+
+    async def result(self, timeout: Duration | None = None) -> T:
+        """Wait for the result. See `OutboxJob.result`."""
+        until_s = _deadline_s(timeout)
+        return await cast(AsyncJob[T], await self.relayed(timeout)).result(_remaining_s(until_s))
+
+    def __repr__(self) -> str:
+        return f"<outbox job {self.id}>"

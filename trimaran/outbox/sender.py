@@ -1,0 +1,153 @@
+"""Sends the rows of one destination, in order, one batch at a time.
+
+- A row is deleted only after the cluster has confirmed it.
+- A batch is committed before its first request, and is replaced only after a confirmation or a definite rejection. So
+  any relay repeats an interrupted request exactly, and the idempotency key absorbs the repetition.
+- There is no cursor, because ids are allocated before the commit, and a lower one can appear later. Each turn lists the
+  oldest rows in one snapshot. A row that this misses had not committed when the listed ones were inserted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from hashlib import sha256
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from trimaran.client.errors import APIError, Conflict, NotFound, Unavailable
+from trimaran.client.nodes import Nodes
+from trimaran.outbox.rows import DESTINATION, InvalidRow, to_message
+from trimaran.outbox.store import CLAIM_S, Batch, Claim, Store
+
+BATCH_ROWS_MAX = 1000
+BATCH_BYTES_MAX = 512 * 1024
+"""With the rows' ids and groups, a request stays below the 1 MiB that proxies commonly allow."""
+TURN_BATCHES = 20
+"""Batches for each listing. A listing has to skip all deleted rows that the database has not vacuumed yet."""
+RENEW_S = CLAIM_S / 4
+INVALID = frozenset({"invalid-request", "malformed", "group-required", "dedup-id-required", "priority-not-allowed"})
+"""With status 413, the errors that a message causes. Any other 400 may come from a proxy, and must not park rows."""
+NO_CAPACITY = frozenset({"queue-full", "quota-exceeded"})
+"""A smaller batch may still fit. Unlike 403 or a full store, these also prove that no earlier attempt has succeeded."""
+log = logging.getLogger("trimaran")
+
+
+class Sender:
+    """Sends the rows of one destination."""
+
+    def __init__(self, store: Store, nodes: Nodes, destination: str, stopping: asyncio.Event) -> None:
+        self._store, self._nodes, self.destination, self._stopping = store, nodes, destination, stopping
+        self._rows_max = BATCH_ROWS_MAX
+        """It halves after a rejection and doubles after a success, which isolates an invalid row."""
+        self.sent = 0
+
+    async def take_turn(self) -> bool:
+        """Claim the destination and send some batches. Returns whether more rows are known to wait.
+
+        Raises:
+            APIError, Unavailable: The destination accepts nothing at the moment.
+            ClaimLost: Another relay has taken over.
+            DatabaseError: The database failed. The claim expires.
+        """
+        if not await self._store.sendable(self.destination, 1):  # Polling behind a parked row must not write.
+            return False
+        if (claimed := await self._store.claim(self.destination)) is None:
+            return False
+        claim, left_open = claimed
+        try:
+            if left_open is not None:
+                await self._settle(claim, left_open)
+            has_more = await self._send_oldest(claim)
+        except (APIError, Unavailable) as error:
+            await self._store.suspend(claim, str(error))
+            raise
+        await self._store.release(claim)
+        return has_more
+
+    async def _send_oldest(self, claim: Claim) -> bool:
+        limit, count = TURN_BATCHES * self._rows_max, 0
+        listed = await self._store.sendable(self.destination, limit)
+        for ids in islice(self._batches(listed), TURN_BATCHES):
+            if self._stopping.is_set() or not await self._settle(claim, await self._store.open_batch(claim, ids)):
+                return True
+            count += len(ids)
+        return count < len(listed) or count == limit
+
+    def _batches(self, listed: Sequence[Sequence[int]]) -> Iterator[list[int]]:
+        ids: list[int] = []
+        total = 0
+        for row_id, size in listed:
+            if ids and (len(ids) >= self._rows_max or total + size > BATCH_BYTES_MAX):
+                yield ids
+                ids, total = [], 0
+            ids.append(row_id)
+            total += size
+        if ids:
+            yield ids
+
+    async def _settle(self, claim: Claim, batch: Batch) -> bool:
+        """Send a batch and delete its rows. Returns false if it was definitely rejected."""
+        rows = await self._store.read(self.destination, batch.ids)
+        if not (ids := [row[0] for row in rows]):
+            return True
+        try:
+            await self._send_while_claimed(claim, batch, rows)
+        except (InvalidRow, APIError) as error:
+            if isinstance(error, APIError) and not _rejects_batch(error, len(ids)):
+                raise
+            self._rows_max = max(1, len(ids) // 2)
+            if len(ids) == 1:
+                await self._store.park(claim, ids[0], str(error))
+                log.error("outbox: parked row %d of %r: %r", ids[0], self.destination, str(error))
+            return False
+        await self._store.delete(claim, ids)
+        self.sent += len(ids)
+        self._rows_max = min(2 * self._rows_max, BATCH_ROWS_MAX)
+        return True
+
+    async def _send_while_claimed(self, claim: Claim, batch: Batch, rows: Sequence[Sequence[Any]]) -> None:
+        sending = asyncio.create_task(self._send(batch, rows))
+        try:
+            while not (await asyncio.wait({sending}, timeout=RENEW_S))[0]:
+                await self._store.renew(claim)
+            await sending
+        finally:
+            sending.cancel()
+            await asyncio.gather(sending, return_exceptions=True)
+
+    async def _send(self, batch: Batch, rows: Sequence[Sequence[Any]]) -> None:
+        if not DESTINATION.fullmatch(self.destination):
+            raise InvalidRow("The destination must be queues/NAME or topics/NAME, with a valid name. Correct the row.")
+        messages = [to_message(version, uuid, group, text) for _, version, uuid, group, text in rows]
+        # If the table was truncated, the batch's ids can belong to new rows. Those must not count as sent.
+        key = sha256(msgspec.json.encode([batch.key, [row[2] for row in rows]])).hexdigest()
+        try:
+            await self._post(messages, key)
+        except NotFound as error:
+            if error.error_type != "queue-not-found" or not (settings := await self._store.queue_settings(batch.ids)):
+                raise
+            with suppress(Conflict):
+                await self._nodes.request("PUT", f"/v1/{self.destination}", msgspec.Raw(settings), only_new=True)
+            await self._post(messages, key)
+
+    async def _post(self, messages: list[dict[str, Any]], key: str) -> None:
+        path = f"/v1/{self.destination}/messages"
+        try:
+            document, _ = await self._nodes.request("POST", path, {"messages": messages}, idempotency_key=key)
+        except APIError as error:
+            if error.error_type == "idempotency-mismatch":  # Another release has sent these rows in its own encoding.
+                return
+            raise
+        results = (document or {}).get("messages")
+        if not isinstance(results, list) or len(results) != len(messages) or "message_id" not in results[0]:
+            raise Unavailable("the response does not confirm the messages: check that the URL is a node's", "unknown")
+
+
+def _rejects_batch(error: APIError, count: int) -> bool:
+    """Whether the batch's own rows are the cause, so that a smaller batch should replace it."""
+    return error.status == 413 or error.error_type in INVALID or (error.error_type in NO_CAPACITY and count > 1)

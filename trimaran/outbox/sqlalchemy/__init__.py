@@ -1,0 +1,52 @@
+"""The outbox for SQLAlchemy. It needs the `outbox` extra."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import Connection, MetaData
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
+from sqlalchemy.orm import Session, scoped_session
+
+from trimaran.outbox.rows import Row
+from trimaran.outbox.sqlalchemy.tables import outbox_table
+from trimaran.outbox.writer import AsyncWriter, Writer
+
+__all__ = ["AsyncOutbox", "Outbox", "outbox_table"]
+
+_INSERT = outbox_table(MetaData()).insert().inline()
+
+
+class Outbox(Writer):
+    """Inserts messages and jobs in the caller's transaction. It never commits.
+
+    Args:
+        session: A session or a connection.
+        dedup: Whether a message without a `dedup_id` gets its `outbox-id` as one.
+    """
+
+    def __init__(self, session: Session | scoped_session[Any] | Connection, *, dedup: bool = False) -> None:
+        if not isinstance(session, Session | scoped_session | Connection):
+            kind = type(session).__name__
+            raise TypeError(f"Outbox needs a Session or a Connection, not {kind}. With asyncio, use AsyncOutbox")
+        super().__init__(dedup=dedup)
+        self._session = session
+
+    def _insert(self, row: Row) -> None:
+        self._session.execute(_INSERT, row._asdict())
+
+
+class AsyncOutbox(AsyncWriter):
+    """The asyncio version of `Outbox`."""
+
+    def __init__(
+        self, session: AsyncSession | async_scoped_session[Any] | AsyncConnection, *, dedup: bool = False
+    ) -> None:
+        if not isinstance(session, AsyncSession | async_scoped_session | AsyncConnection):
+            kind = type(session).__name__
+            raise TypeError(f"AsyncOutbox needs an AsyncSession or an AsyncConnection, not {kind}. Else use Outbox")
+        super().__init__(dedup=dedup)
+        self._session = session
+
+    async def _insert(self, row: Row) -> None:
+        await self._session.execute(_INSERT, row._asdict())

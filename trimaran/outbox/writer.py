@@ -1,0 +1,119 @@
+"""The application's side: turns messages, tasks and workflows into rows. Nothing here contacts the cluster."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any, TypeVar, Unpack, cast, overload
+from uuid import uuid4
+
+from trimaran.client.background import in_background
+from trimaran.client.codec import BodyCodec
+from trimaran.client.options import Options, encode_settings
+from trimaran.outbox.jobs import AsyncOutboxJob, OutboxJob, PendingRef
+from trimaran.outbox.rows import Row, to_row
+from trimaran.tasks.app import DEFAULT_QUEUE_SETTINGS, App
+from trimaran.tasks.jobs import AsyncJob, Job
+from trimaran.tasks.sending import encode_call
+from trimaran.tasks.signature import write_body
+from trimaran.tasks.task import BoundTask
+from trimaran.tasks.workflows.builder import Workflow
+from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob
+
+T = TypeVar("T")
+_CODEC: BodyCodec[Any] = BodyCodec(None)
+
+
+class _Encoder:
+    def __init__(self, *, dedup: bool) -> None:
+        self._dedup = dedup
+
+    def _message_row(self, kind: str, name: str, body: Any, options: Options, routing_key: str = "") -> Row:
+        if not isinstance(name, str):
+            raise TypeError(f"give the name of the {kind} as text, not {name!r:.100}")
+        if unknown := options.keys() - Options.__annotations__.keys():
+            raise TypeError(f"a message in the outbox cannot have the option {min(unknown)}")
+        message = _CODEC.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
+        return self._row(str(uuid4()), f"{kind}s/" + name, message)
+
+    async def _job_row(self, work: BoundTask[Any] | Workflow) -> tuple[Row, PendingRef]:
+        uuid = str(uuid4())
+        if isinstance(work, Workflow):
+            (queue, message), workflow = await work.encode()
+            ref = PendingRef(cast(App, workflow.app), None, workflow.id, queue, message["key"])
+        elif isinstance(work, BoundTask):
+            app = cast(App, work.task.app)
+            queue, body, options = await encode_call(app, work, work.copy_arguments())
+            key = None if "key" in options or options.get("unique") else uuid
+            message = options | {"body": write_body(body)} | ({"key": key} if key else {})
+            ref = PendingRef(app, work.task, uuid, queue, key)
+        else:
+            raise TypeError(f"enqueue a call such as task.bind(7), a chain or a group, not {work!r:.100}")
+        settings = encode_settings({**DEFAULT_QUEUE_SETTINGS, **ref.app.queues.get(queue, {})})
+        return self._row(uuid, "queues/" + queue, message, settings), ref
+
+    def _row(self, uuid: str, destination: str, message: dict[str, Any], settings: dict[str, Any] | None = None) -> Row:
+        return to_row(uuid, destination, {"dedup_id": uuid} | message if self._dedup else message, settings)
+
+
+class Writer(_Encoder, ABC):
+    """The methods of a blocking `Outbox`."""
+
+    @abstractmethod
+    def _insert(self, row: Row) -> None: ...
+
+    def send(self, queue: str, body: Any, **options: Unpack[Options]) -> str:
+        """Insert a message for a queue, and return its `outbox-id`.
+
+        Args:
+            queue: The name of the queue.
+            body: Text, bytes, or a value to send as JSON.
+            **options: The message options of `Queue.send`.
+
+        Raises:
+            TypeError: The message cannot be encoded.
+            ValueError: The name or an option is invalid, or the body exceeds 1 MiB.
+        """
+        self._insert(row := self._message_row("queue", queue, body, options))
+        return row.uuid
+
+    def publish(self, topic: str, body: Any, *, routing_key: str = "", **options: Unpack[Options]) -> str:
+        """Insert a message for a topic, and return its `outbox-id`. See `send`, and `Topic.publish`."""
+        self._insert(row := self._message_row("topic", topic, body, options, routing_key))
+        return row.uuid
+
+    @overload
+    def enqueue(self, work: BoundTask[T]) -> OutboxJob[T, Job[T]]: ...
+    @overload
+    def enqueue(self, work: Workflow) -> OutboxJob[Any, WorkflowJob]: ...
+    def enqueue(self, work: BoundTask[Any] | Workflow) -> OutboxJob[Any, Any]:
+        """Insert a call from `Task.bind`, a chain or a group. The errors are those of `send`."""
+        row, ref = in_background(self._job_row(work))
+        self._insert(row)
+        return OutboxJob(ref)
+
+
+class AsyncWriter(_Encoder, ABC):
+    """The methods of an `AsyncOutbox`."""
+
+    @abstractmethod
+    async def _insert(self, row: Row) -> None: ...
+
+    async def send(self, queue: str, body: Any, **options: Unpack[Options]) -> str:
+        """Insert a message for a queue. See `Outbox.send`."""
+        await self._insert(row := self._message_row("queue", queue, body, options))
+        return row.uuid
+
+    async def publish(self, topic: str, body: Any, *, routing_key: str = "", **options: Unpack[Options]) -> str:
+        """Insert a message for a topic. See `Outbox.publish`."""
+        await self._insert(row := self._message_row("topic", topic, body, options, routing_key))
+        return row.uuid
+
+    @overload
+    async def enqueue(self, work: BoundTask[T]) -> AsyncOutboxJob[T, AsyncJob[T]]: ...
+    @overload
+    async def enqueue(self, work: Workflow) -> AsyncOutboxJob[Any, AsyncWorkflowJob]: ...
+    async def enqueue(self, work: BoundTask[Any] | Workflow) -> AsyncOutboxJob[Any, Any]:
+        """Insert a call from `Task.bind`, a chain or a group. See `Outbox.enqueue`."""
+        row, ref = await self._job_row(work)
+        await self._insert(row)
+        return AsyncOutboxJob(ref)
