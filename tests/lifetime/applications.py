@@ -1,7 +1,9 @@
 """The applications that use the cluster, one for each kind of queue. Each has queues of its own, and works in steps."""
 
+import asyncio
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from tests.lifetime.aws import ACCOUNT, REGION, Aws, ExpiredReceipt, decode_content, encode_attributes
@@ -10,7 +12,11 @@ from tests.lifetime.contents import KIB, TAG, Content, aws_content
 from tests.lifetime.model import Observed
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S, Queue
 from tests.lifetime.site import DAY_S
-from tests.lifetime.violation import Violation, until_none
+from tests.lifetime.violation import POLL_S, Violation, until_none
+from tests.outbox.shop import Shop
+from trimaran import Full, Unavailable
+from trimaran.outbox import Relay
+from trimaran.outbox.rows import ATTRIBUTES_MAX, ID_ATTRIBUTE
 
 DAY_MS = DAY_S * 1000
 YEAR_DAYS, SQS_RETENTION_DAYS = 366, 4
@@ -172,6 +178,32 @@ class Pipeline(Application):
         await second.consume()
 
 
+class Relaying(Application):
+    """Commits messages to an outbox, and relays them with a new relay for each attempt."""
+
+    async def create(self) -> None:
+        await super().create()
+        self._shop = Shop(f"sqlite:///{self.client.site.workstation.home}/shop.db")
+
+    async def step(self) -> None:
+        (queue,), site = self.queues, self.client.site
+        with self._shop.transaction() as outbox:
+            for _ in self.batch():
+                body, attributes = queue.content()
+                attributes, options = dict(list(attributes.items())[:ATTRIBUTES_MAX]), grouped(self.rng, self.steps)
+                attributes[ID_ATTRIBUTE] = outbox.send(queue.name, body, attributes=attributes, **options)
+                queue.model.arriving.append(queue.message(Content(body, attributes), options))
+        while self._shop.count():
+            if errors := self._shop.errors():
+                raise Violation(f"queue {queue.name}: a valid row was parked: {errors[0]}")
+            if urls := ",".join(map(site.url, random.sample(site.members, len(site.members)))):
+                with suppress(Unavailable, Full):
+                    await Relay(self._shop.engine, urls, key=site.key, ca=str(site.ca)).drain()
+            await asyncio.sleep(POLL_S)
+        await queue.identify_arrivals()
+        await queue.consume()
+
+
 class SqsWorker(Application):
     """Sends through SQS, or through an SNS topic, and receives through SQS or the native API."""
 
@@ -259,6 +291,7 @@ def all_applications(client: Client, seed: str) -> list[Application]:
         Deduplicating(client, rng("payments"), queue("payments", dedup_window_ms=2 * DAY_MS)),
         Publisher(client, rng("news"), queue("news-archive"), queue("news-feed", SQS_RETENTION_DAYS)),
         Failing(client, rng("mail"), *dead_letters),
+        Relaying(client, rng("invoices"), queue("invoices.fifo", fifo=True)),
         Dying(queue("videos")),
         Pipeline(client, rng("events"), queue("events-raw"), queue("events-parsed")),
         SqsWorker(aws, queue("jobs", SQS_RETENTION_DAYS)),
