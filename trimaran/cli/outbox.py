@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import sys
@@ -72,6 +73,7 @@ def relay(
         running = Relay(opened, url or options.get("URL"), key=options.get("KEY"), ca=options.get("CA"))
     except ValueError as error:
         raise UsageError(str(error)) from error
+    gc.freeze()  # Each batch creates thousands of objects, and the collections would rescan all imported modules.
     try:
         asyncio.run(_run_relay(running, address))
     except TrimaranError as error:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from itertools import islice
-from typing import Any
+from typing import NamedTuple
 
 import msgspec
 
@@ -35,6 +35,14 @@ INVALID = frozenset({"invalid-request", "malformed", "group-required", "dedup-id
 NO_CAPACITY = frozenset({"queue-full", "quota-exceeded"})
 """A smaller batch may still fit. Unlike 403 or a full store, these also prove that no earlier attempt has succeeded."""
 log = logging.getLogger("trimaran")
+
+
+class _Content(NamedTuple):
+    """The rows of a batch, encoded as the body of a request. `digest` covers their UUIDs."""
+
+    ids: list[int]
+    digest: str
+    body: msgspec.Raw | InvalidRow
 
 
 class Sender:
@@ -61,7 +69,7 @@ class Sender:
         claim, left_open = claimed
         try:
             if left_open is not None:
-                await self._settle(claim, left_open)
+                await self._settle(claim, left_open, await self._read(left_open.ids))
             has_more = await self._send_oldest(claim)
         except (APIError, Unavailable) as error:
             await self._store.suspend(claim, str(error))
@@ -72,11 +80,31 @@ class Sender:
     async def _send_oldest(self, claim: Claim) -> bool:
         limit, count = TURN_BATCHES * self._rows_max, 0
         listed = await self._store.sendable(self.destination, limit)
-        for ids in islice(self._batches(listed), TURN_BATCHES):
-            if self._stopping.is_set() or not await self._settle(claim, await self._store.open_batch(claim, ids)):
+        batches = islice(self._batches(listed), TURN_BATCHES)
+        rows = await self._read(ids := next(batches, []))
+        while ids and not self._stopping.is_set():
+            batch, ids = await self._store.open_batch(claim, ids), next(batches, [])
+            # The next rows are read and encoded while the cluster stores these.
+            is_sent, read = await asyncio.gather(
+                self._settle(claim, batch, rows), self._read(ids), return_exceptions=True
+            )
+            if isinstance(is_sent, BaseException):
+                raise is_sent
+            if isinstance(read, BaseException):
+                raise read
+            if not is_sent:
                 return True
-            count += len(ids)
+            rows, count = read, count + len(batch.ids)
         return count < len(listed) or count == limit
+
+    async def _read(self, ids: list[int]) -> _Content:
+        rows = await self._store.read(self.destination, ids) if ids else ()
+        ids, digest = [row[0] for row in rows], sha256(msgspec.json.encode([row[2] for row in rows])).hexdigest()
+        try:
+            messages = [to_message(version, uuid, group, text) for _, version, uuid, group, text in rows]
+        except InvalidRow as error:
+            return _Content(ids, digest, error)
+        return _Content(ids, digest, msgspec.Raw(msgspec.json.encode({"messages": messages})))
 
     def _batches(self, listed: Sequence[Sequence[int]]) -> Iterator[list[int]]:
         ids: list[int] = []
@@ -90,10 +118,9 @@ class Sender:
         if ids:
             yield ids
 
-    async def _settle(self, claim: Claim, batch: Batch) -> bool:
+    async def _settle(self, claim: Claim, batch: Batch, rows: _Content) -> bool:
         """Send a batch and delete its rows. Returns false if it was definitely rejected."""
-        rows = await self._store.read(self.destination, batch.ids)
-        if not (ids := [row[0] for row in rows]):
+        if not (ids := rows.ids):
             return True
         try:
             await self._send_while_claimed(claim, batch, rows)
@@ -110,7 +137,7 @@ class Sender:
         self._rows_max = min(2 * self._rows_max, BATCH_ROWS_MAX)
         return True
 
-    async def _send_while_claimed(self, claim: Claim, batch: Batch, rows: Sequence[Sequence[Any]]) -> None:
+    async def _send_while_claimed(self, claim: Claim, batch: Batch, rows: _Content) -> None:
         sending = asyncio.create_task(self._send(batch, rows))
         try:
             while not (await asyncio.wait({sending}, timeout=RENEW_S))[0]:
@@ -120,31 +147,32 @@ class Sender:
             sending.cancel()
             await asyncio.gather(sending, return_exceptions=True)
 
-    async def _send(self, batch: Batch, rows: Sequence[Sequence[Any]]) -> None:
+    async def _send(self, batch: Batch, rows: _Content) -> None:
         if not DESTINATION.fullmatch(self.destination):
             raise InvalidRow("The destination must be queues/NAME or topics/NAME, with a valid name. Correct the row.")
-        messages = [to_message(version, uuid, group, text) for _, version, uuid, group, text in rows]
+        if isinstance(rows.body, InvalidRow):
+            raise rows.body
         # If the table was truncated, the batch's ids can belong to new rows. Those must not count as sent.
-        key = sha256(msgspec.json.encode([batch.key, [row[2] for row in rows]])).hexdigest()
+        key = f"{batch.key}-{rows.digest}"
         try:
-            await self._post(messages, key)
+            await self._post(rows, key)
         except NotFound as error:
             if error.error_type != "queue-not-found" or not (settings := await self._store.queue_settings(batch.ids)):
                 raise
             with suppress(Conflict):
                 await self._nodes.request("PUT", f"/v1/{self.destination}", msgspec.Raw(settings), only_new=True)
-            await self._post(messages, key)
+            await self._post(rows, key)
 
-    async def _post(self, messages: list[dict[str, Any]], key: str) -> None:
+    async def _post(self, rows: _Content, key: str) -> None:
         path = f"/v1/{self.destination}/messages"
         try:
-            document, _ = await self._nodes.request("POST", path, {"messages": messages}, idempotency_key=key)
+            document, _ = await self._nodes.request("POST", path, rows.body, idempotency_key=key)
         except APIError as error:
             if error.error_type == "idempotency-mismatch":  # Another release has sent these rows in its own encoding.
                 return
             raise
         results = (document or {}).get("messages")
-        if not isinstance(results, list) or len(results) != len(messages) or "message_id" not in results[0]:
+        if not isinstance(results, list) or len(results) != len(rows.ids) or "message_id" not in results[0]:
             raise Unavailable("the response does not confirm the messages: check that the URL is a node's", "unknown")
 
 

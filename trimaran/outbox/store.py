@@ -29,6 +29,8 @@ class _Dialect(NamedTuple):
     message_bytes: str
     has_id: str
     """The condition that a row's id is in the JSON array `:ids`."""
+    without_sync: str
+    """A true condition that lets its statement commit without waiting for the disk."""
 
 
 _DIALECTS = {
@@ -37,12 +39,14 @@ _DIALECTS = {
         "date_part('epoch', clock_timestamp() - {})",
         "octet_length(message)",
         "id = ANY(CAST(translate(:ids, '[]', '{}') AS bigint[]))",
+        "(SELECT set_config('synchronous_commit', 'off', true)) = 'off'",
     ),
     "sqlite": _Dialect(
         "datetime('now')",
         "(julianday('now') - julianday({})) * 86400",
         "length(CAST(message AS blob))",
         "id IN (SELECT value FROM json_each(:ids))",
+        "true",
     ),
 }
 _OWN_CLAIM = "destination = :destination AND token = :token"
@@ -121,13 +125,17 @@ class Store:
 
     async def sendable(self, destination: str, limit: int) -> Sequence[Sequence[int]]:
         """Return the id and size of the oldest rows that are neither parked nor in a group with a parked row."""
+        # PostgreSQL must walk the index of destination and id, although a backlog makes its statistics wrong. BETWEEN
+        # rules out the primary key. The CASE and the hidden limit keep it from expecting few rows, and sorting all.
         return await self._run(
             f"""
             SELECT id, {self._sql.message_bytes} FROM {ROWS}
-            WHERE destination = :destination AND error IS NULL AND message_group NOT IN (
-                SELECT message_group FROM {ROWS}
-                WHERE destination = :destination AND error IS NOT NULL AND message_group <> ''
-            ) ORDER BY id LIMIT :limit""",
+            WHERE destination BETWEEN :destination AND :destination AND CASE WHEN error IS NULL THEN
+                message_group NOT IN (
+                    SELECT message_group FROM {ROWS}
+                    WHERE destination = :destination AND error IS NOT NULL AND message_group <> ''
+                ) END
+            ORDER BY destination, id LIMIT (SELECT :limit)""",
             destination=destination,
             limit=limit,
         )
@@ -186,8 +194,11 @@ class Store:
         return found[0][0] if found else None
 
     async def delete(self, claim: Claim, ids: list[int]) -> None:
-        """Delete rows that the cluster has confirmed, unless the claim was lost."""
-        sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED}"
+        """Delete rows that the cluster has confirmed, unless the claim was lost.
+
+        The commit that replaces their batch also syncs this one. A crash before that only repeats the open batch.
+        """
+        sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED} AND {self._sql.without_sync}"
         await self._run(sql, ids=_json(ids), **claim._asdict())
 
     async def park(self, claim: Claim, row_id: int, error: str) -> None:
@@ -197,10 +208,12 @@ class Store:
             raise ClaimLost
 
     async def lag(self) -> Lag:
-        """Measure the lag without reading the whole backlog."""
+        """Measure the lag without reading the whole backlog. `sendable` explains the CASE and the hidden limit."""
         ((seconds, parked),) = await self._run(f"""
-            SELECT (SELECT {self._sql.age_s.format("created_at")} FROM {ROWS} WHERE error IS NULL ORDER BY id LIMIT 1),
-                   (SELECT count(*) FROM {ROWS} WHERE error IS NOT NULL)""")
+            SELECT (SELECT {self._sql.age_s.format("created_at")} FROM {ROWS}
+                    WHERE CASE WHEN error IS NULL THEN true END ORDER BY id LIMIT 1),
+                   (SELECT count(*) FROM (SELECT 1 FROM {ROWS} WHERE error IS NOT NULL
+                                          ORDER BY destination LIMIT (SELECT {2**62})) AS parked)""")
         return Lag(_seconds(seconds), parked)
 
     async def backlogs(self) -> list[Backlog]:
