@@ -88,8 +88,8 @@ class AsyncMessage(BaseMessage[T]):
     """Called when the message goes back to its queue, by a nack or because its lease was lost."""
     logs_failure = True
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
-    may_be_acked = False
-    """Internal: whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
+    _may_be_acked = False
+    """Whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
 
     def __init__(self, queue: BaseQueue[T], raw: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
         """Wrap a message from a receive response, and start extending its lease.
@@ -217,7 +217,7 @@ class AsyncMessage(BaseMessage[T]):
     def mark_lost(self, reason: str) -> None:
         """Internal: record that the lease was lost, and cancel the task that is processing the message."""
         self._untrack()
-        if self.may_be_acked:
+        if self._may_be_acked:
             return
         self.is_lost, self._lost_reason = True, reason
         if self._on_return is not None:

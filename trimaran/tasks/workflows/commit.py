@@ -24,14 +24,14 @@ async def commit(
     """Ack and send atomically. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
     client = message.queue.client
     ack = {"queue": message.queue.name, "receipts": [message.receipt], "notes": {message.receipt: note}}
-    message.may_be_acked = True  # The lease is still extended, because a rate limit can delay the request beyond it.
+    message._may_be_acked = True  # The lease is still extended, because a rate limit can delay the request beyond it.
     try:
         await transact(app, client, sends, acks=[ack], idempotency_key=idempotency_key)
     except APIError as rejection:
         if rejection.error_type == "stale-receipt":
             client.leases.untrack(message)
             raise LeaseLost(f"cannot ack {message!r}: its lease was lost, so the next step was not sent") from rejection
-        message.may_be_acked = False
+        message._may_be_acked = False
         client.leases.recheck(message)
         if isinstance(rejection, TooLarge) or rejection.status == 400 or rejection.error_type == "different-shards":
             raise DeadLetter(
