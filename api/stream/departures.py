@@ -23,6 +23,7 @@ from itertools import islice
 
 from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.presence import Consumer
 from trimaran.storage.operations.receive import DeactivateConsumer
@@ -38,6 +39,7 @@ STOP_WAIT_S = 5.0
 SCANS_MAX = 100
 SWEEP_CONSUMERS_MAX = 1000
 
+Leaders = list[Leader | None]
 Results = dict[str, asyncio.Future[bool]]
 """For each consumer's name, whether it was gone when its queue was swept."""
 
@@ -81,43 +83,44 @@ class Departures:
         while True:
             leaders = self._leaders(queue)
             await asyncio.sleep(grace_s)
-            if self._leaders(queue) == leaders:
+            if self._leaders(queue) == leaders and None not in leaders:
                 with suppress(ClusterError):
-                    if consumer not in self._client.announcer and (not ends_leases or await self._end_leases(consumer)):
+                    if consumer not in self._client.announcer and (
+                        not ends_leases or await self._end_leases(consumer, leaders)
+                    ):
                         await self._client.submit(DeactivateConsumer(*consumer), timeout_ms=TIMEOUT_MS)
                     break
             grace_s = max(grace_s, RETRY_S)
         del self._pending[consumer]
         self._returns_s.pop(consumer, None)
 
-    def _leaders(self, queue: str) -> list[tuple[str, int] | None]:
-        """Return the leader and the term of the shards that a subscription to this queue needs."""
+    def _leaders(self, queue: str) -> Leaders:
+        """Return the leaders of the shards that a subscription to this queue needs."""
         client = self._client
         shards = (0, client.routes.shard_of(queue)) if client.data_shards else (0,)
-        reports = [client.client_of(shard).leader_report() for shard in shards]
-        return [None if each is None else (each.node, each.term) for each in reports]
+        return [client.client_of(shard).links.leader for shard in shards]
 
-    def _end_leases(self, consumer: Consumer) -> asyncio.Future[bool]:
+    def _end_leases(self, consumer: Consumer, leaders: Leaders) -> asyncio.Future[bool]:
         """End a consumer's leases with the next sweep of its queue. The result is False if it is present."""
         queue, name = consumer
         result = self._due.setdefault(queue, {})[name] = asyncio.get_running_loop().create_future()
         if queue not in self._sweepers:
-            self._sweepers[queue] = asyncio.create_task(self._sweep_until_done(queue))
+            self._sweepers[queue] = asyncio.create_task(self._sweep_until_done(queue, leaders))
         return result
 
-    async def _sweep_until_done(self, queue: str) -> None:
+    async def _sweep_until_done(self, queue: str, leaders: Leaders) -> None:
         due = self._due[queue]
         while due:
             batch = {name: due.pop(name) for name in list(islice(due, SWEEP_CONSUMERS_MAX))}
             try:
-                await self._sweep(queue, batch)
+                await self._sweep(queue, batch, leaders)
             except ClusterError as error:
                 for name in _undecided(batch):
                     batch[name].set_exception(error)
         del self._due[queue], self._sweepers[queue]
 
-    async def _sweep(self, queue: str, batch: Results) -> None:
-        """End the leases of some consumers, and set their results."""
+    async def _sweep(self, queue: str, batch: Results, leaders: Leaders) -> None:
+        """End the leases of some consumers, and set their results. `leaders` served during their grace period."""
         client, start = self._client, b""
         for _ in range(SCANS_MAX):
             query = FindAbandonedLeases(queue, _undecided(batch), start)
@@ -126,6 +129,8 @@ class Departures:
                 return _decide(batch, is_gone=False)
             _decide({name: batch[name] for name in found.present}, is_gone=False)
             for first in range(0, len(found.claims), SPANS_MAX):
+                if self._leaders(queue) != leaders:
+                    raise ClusterError("not_done", "the consumers have had no time to reach the current leader")
                 await client.submit(Extend(queue, found.claims[first : first + SPANS_MAX], 0), timeout_ms=TIMEOUT_MS)
             if found.resume is None:
                 break

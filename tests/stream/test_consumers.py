@@ -305,7 +305,26 @@ async def test_grace_period_starts_again_if_the_cluster_had_no_leader(node, monk
         await peer.subscribe(1, "jobs", consumer="worker", return_after_ms=0)
         await peer.messages(1, 1)
     await departed(node)
-    assert (len(seen), len(set(seen)), await counts(node)) == (4, 1, (1, 0))
+    assert (len(seen), len(set(seen[:4])), await counts(node)) == (5, 1, (1, 0))
+
+
+@pytest.mark.parametrize(
+    "leaders", [[None] * 4, [("n1", 1), ("n1", 1), None], [("n1", 1), ("n1", 1), ("n2", 2)]], ids=str
+)
+async def test_leases_stay_unless_one_leader_served_from_the_grace_period_to_the_sweep(node, monkeypatch, leaders):
+    monkeypatch.setattr("trimaran.api.stream.departures.RETRY_S", 0)
+    await send(node, "jobs", "a")
+    departures, script = streams_of(node).departures, [*leaders, None, None]
+    monkeypatch.setattr(departures, "_leaders", lambda queue: [("n1", 1), script.pop(0) if script else None])
+    async with connect(node) as peer:
+        await peer.subscribe(1, "jobs", consumer="worker", lease_ms=600_000, return_after_ms=0)
+        await peer.messages(1, 1)
+    await until(lambda: not script or not (departures._pending or streams_of(node).open))
+    await expire(node, 1)
+    assert await counts(node) == (0, 1)
+    monkeypatch.setattr(departures, "_leaders", lambda queue: [("n1", 1), ("n2", 2)])
+    await departed(node)
+    assert await counts(node) == (1, 0)
 
 
 async def test_leases_return_after_an_outage_of_many_grace_periods(node, monkeypatch):
