@@ -38,6 +38,7 @@ async def logged(caplog, text):
 
 async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_queue(shop, caplog, monkeypatch):
     monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_MIN", 2)
+    monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_PER_S", 0)
     await shop.second.using(delay=3600).aenqueue()
     jobs = [await shop.chain.aenqueue() for _ in range(4)]
     await logged(caplog, "taking no jobs from queue tasks")
@@ -47,7 +48,9 @@ async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_que
     assert len(shop.runs) == 4
 
 
-async def test_waiting_step_lets_its_worker_drain_its_own_queue(shop, caplog):
+@pytest.mark.parametrize("limit", [1, 10], ids=["at the limit", "below the limit"])
+async def test_waiting_step_lets_its_worker_drain_its_own_queue(shop, caplog, monkeypatch, limit):
+    monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_MIN", limit)
     queue = shop.client.queue("tasks")
     blocker = await shop.second.using(queue="tasks", delay=3600).aenqueue()
 

@@ -45,6 +45,8 @@ RELEASE_INTERVAL_S = 1.0
 """Interval for releasing prefetched tasks that are now waiting behind long-running ones."""
 WAITING_STEPS_MIN = 10
 """The worker stops fetching from a queue when this many of its steps are waiting, or `concurrency` if that is more."""
+WAITING_STEPS_PER_S, WAITING_STEPS_EXTRA_MAX = 2, 500
+"""That limit grows while steps wait, because the jobs behind them may be the only ones that can free capacity."""
 ERROR_BACKOFF_S = 1.0
 """Delay before fetching again after an error."""
 log = logging.getLogger("trimaran")
@@ -80,6 +82,7 @@ class Worker(Aliased):
         self._parked: set[AsyncMessage[str]] = set()
         """The waiting steps for which the worker has added a slot."""
         self._paused: set[AsyncQueue[str]] = set()
+        self._waiting_since_s: dict[str, float] = {}
         self._tasks_max = math.inf
         self._finished_s: deque[float] = deque()
         """The completion times of recently finished tasks."""
@@ -296,12 +299,19 @@ class Worker(Aliased):
     async def _park_waiting_steps(self) -> None:
         """Add a slot for each waiting step, as this worker may have to drain the full queue. Limit their number."""
         counts = Counter(message.queue.name for message in self._runner.waiting)
+        now_s, least = time.monotonic(), max(self.concurrency, WAITING_STEPS_MIN)
+        self._waiting_since_s = {name: self._waiting_since_s.get(name, now_s) for name in counts}
+
+        def limit(name: str) -> int:
+            waited_s = now_s - self._waiting_since_s.get(name, now_s)
+            return least + min(int(WAITING_STEPS_PER_S * waited_s), WAITING_STEPS_EXTRA_MAX)
+
         for queue in self._prefetcher.queues:
-            if (count := counts[queue.name]) >= max(self.concurrency, WAITING_STEPS_MIN):
-                log.warning("taking no jobs from queue %s until its %d waiting steps have continued", queue.name, count)
+            if (count := counts[queue.name]) >= limit(queue.name):
+                log.warning("taking no jobs from queue %s for now, because %d of its steps wait", queue.name, count)
                 self._paused.add(queue)
                 await self._prefetcher.remove_queue(queue)
-        for queue in [each for each in self._paused if not counts[each.name]]:
+        for queue in [each for each in self._paused if counts[each.name] + WAITING_STEPS_MIN <= limit(each.name)]:
             self._paused.remove(queue)
             await self._prefetcher.add_queue(queue)
         self._parked = set(self._runner.waiting)
