@@ -71,7 +71,11 @@ async def test_outbox_commands_show_retry_and_discard_parked_rows(shop, client, 
         ("--database shop:hunter2@db", 2, "URL is not valid"),
         ("--database mysql://shop:hunter2@127.0.0.1:1/shop", 2, "does not support mysql"),
         ("--database postgres://shop:hunter2@127.0.0.1:1/shop", 1, "Connection refused"),
-        ("--database postgresql+asyncpg://shop:hunter2@127.0.0.1:1/shop?ssl=require", 1, "Connection refused"),
+        (
+            "--database postgresql+asyncpg://shop:hunter2@127.0.0.1:1/shop?ssl=require&command_timeout=5",
+            1,
+            "Connection refused",
+        ),
         ("--database sqlite://", 1, "has no outbox"),
     ],
 )

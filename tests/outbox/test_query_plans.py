@@ -19,8 +19,8 @@ def rows_read(plan):
 async def test_outbox_statements_read_only_the_rows_that_they_need(shop, analyzed_at):
     def fill(count):
         for name in "ab":
-            rows = f"SELECT n, 'queues/{name}', repeat('x', 200) FROM generate_series(1, {count}) AS n"
-            shop.sql(f"INSERT INTO trimaran_outbox (uuid, destination, message) {rows}")
+            rows = f"SELECT n, n, 'queues/{name}', repeat('x', 200) FROM generate_series(1, {count}) AS n"
+            shop.sql(f"INSERT INTO trimaran_outbox (uuid, message_group, destination, message) {rows}")
 
     shop.sql("ALTER TABLE trimaran_outbox SET (autovacuum_enabled = false)")
     if analyzed_at is not None:
@@ -43,6 +43,8 @@ async def test_outbox_statements_read_only_the_rows_that_they_need(shop, analyze
     await store.lag()
     await store.sendable("queues/b", 1)
     ids = [row_id for row_id, _ in await store.sendable("queues/b", 1000)][:20]
+    shop.sql("UPDATE trimaran_outbox SET error = 'parked' WHERE id > 25000")
+    assert len(await store.sendable("queues/b", 1000)) == 1000
     assert len(await store.read("queues/b", ids)) == 20
     await store.delete(claim, ids)
     await store.close()

@@ -68,7 +68,7 @@ async def test_outbox_parks_malformed_rows_with_their_causes(shop, client):
         ({"message": '{"body": "a", "col\\u0000our": 1}'}, "unknown field"),
         ({"message": '{"body": "' + "x" * 8 * 2**20 + '"}'}, "more than 8,388,608 bytes"),
         ({"format": 2}, "Upgrade the relay"),
-        ({"message_group": "g" * 129}, "group"),
+        ({"message_group": "é" * 65}, "group"),
         ({"destination": "orders"}, "queues/NAME"),
         ({"destination": "queues/orders/purge?"}, "queues/NAME"),
         ({"destination": "queues/new", "queue_settings": '{"colour": 1}'}, "colour"),
@@ -92,6 +92,16 @@ async def test_outbox_fills_a_queue_that_is_smaller_than_a_batch(shop, client):
     await client.queue("orders").purge()
     await Relay(shop.url, client.url).drain()
     assert await bodies(client) == ["7", "8", "9"]
+
+
+@only_sqlite
+async def test_outbox_parks_a_row_that_exceeds_the_whole_queue(shop, client):
+    await client.queue("orders").create(bytes_max=5000)
+    shop.send(["a" * 5001, "b" * 3000, "c" * 3000])
+    with pytest.raises(Full):
+        await Relay(shop.url, client.url).drain()
+    assert (await bodies(client), shop.count()) == (["b" * 3000], 2)
+    assert ["bytes_max is 5000" in error for error in shop.errors()] == [True]
 
 
 async def test_outbox_missing_queue_delays_no_other_and_shows_as_lag(shop, client, caplog):

@@ -145,6 +145,7 @@ def test_outbox_runs_tasks_and_workflows_that_were_committed_without_a_cluster(s
         chain = outbox.enqueue(app.chain(double.bind(1), double))
         group = outbox.enqueue(app.group(map(double.bind, range(3))).then(total))
         keyed = outbox.enqueue(double.using(key="own").bind(5))
+        repeats = [outbox.enqueue(double.using(dedup_id="once").bind(6)) for _ in range(2)]
     with InMemoryCluster(app) as client:
         with pytest.raises(TimeoutError, match="check that its transaction has committed"):
             job.result(timeout=0)
@@ -153,8 +154,17 @@ def test_outbox_runs_tasks_and_workflows_that_were_committed_without_a_cluster(s
         assert OutboxJob.of(double, job.id).relayed(0).status() == "succeeded"
         assert app.workflow(group.id).result(timeout=0) == 6
         assert client.queue("tasks").wait_for(key="own", timeout=60)["note"] == "10"
-        with pytest.raises(ValueError, match="its own key"):
-            keyed.result()
+        for handle in (keyed, *repeats):
+            with pytest.raises(ValueError, match="its own key or dedup_id"):
+                handle.result(timeout=0)
+
+
+@only_sqlite
+def test_outbox_row_stays_in_the_relays_schema_if_the_session_translates_schemas(shop):
+    with Session(shop.engine.execution_options(schema_translate_map={None: "tenant"})) as session, session.begin():
+        Outbox(session).send("orders", "sloop")
+        Outbox(session.connection()).send("orders", "yawl")
+    assert shop.count() == 2
 
 
 async def test_outbox_creates_a_task_queue_with_the_settings_of_its_application(shop, client):

@@ -41,7 +41,7 @@ class PendingRef(NamedTuple):
     async def message_id(self, client: AsyncClient, until_s: float) -> int:
         """Wait until the message is in the cluster. See `OutboxJob.relayed`."""
         if self.key is None:
-            raise ValueError("a job with its own key has no handle in the outbox: find it with queue.wait_for(key=…)")
+            raise ValueError("a job with its own key or dedup_id has no handle: use a key, and queue.wait_for(key=…)")
         pause_s = POLL_MIN_S
         while True:
             with suppress(NotFound, Unavailable, TimeoutError):
@@ -84,7 +84,7 @@ class OutboxJob(Generic[T, H]):
 
         Raises:
             TimeoutError: The cluster does not have the job. It never will if the transaction was rolled back.
-            ValueError: The task was enqueued with a `key` of its own.
+            ValueError: The task was enqueued with a `key` or a `dedup_id` of its own.
         """
         app, task, _, queue, _ = self._ref
         message_id = in_background(self._ref.message_id(app.client.core, _deadline_s(timeout)))

@@ -125,7 +125,7 @@ class Sender:
         try:
             await self._send_while_claimed(claim, batch, rows)
         except (InvalidRow, APIError) as error:
-            if isinstance(error, APIError) and not _rejects_batch(error, len(ids)):
+            if isinstance(error, APIError) and not _rejects_batch(error, rows):
                 raise
             self._rows_max = max(1, len(ids) // 2)
             if len(ids) == 1:
@@ -176,6 +176,10 @@ class Sender:
             raise Unavailable("the response does not confirm the messages: check that the URL is a node's", "unknown")
 
 
-def _rejects_batch(error: APIError, count: int) -> bool:
+def _rejects_batch(error: APIError, rows: _Content) -> bool:
     """Whether the batch's own rows are the cause, so that a smaller batch should replace it."""
-    return error.status == 413 or error.error_type in INVALID or (error.error_type in NO_CAPACITY and count > 1)
+    if error.error_type in NO_CAPACITY:
+        size = len(rows.body) if isinstance(rows.body, msgspec.Raw) else 0
+        exceeds_queue = "bytes_max" in error.detail and size > error.problem.get("limit", size)
+        return len(rows.ids) > 1 or exceeds_queue
+    return error.status == 413 or error.error_type in INVALID

@@ -127,14 +127,16 @@ class Store:
         """Return the id and size of the oldest rows that are neither parked nor in a group with a parked row."""
         # PostgreSQL must walk the index of destination and id, although a backlog makes its statistics wrong. BETWEEN
         # rules out the primary key. The CASE and the hidden limit keep it from expecting few rows, and sorting all.
+        # A group is looked up in the index of parked rows, because NOT IN becomes quadratic when there are many.
         return await self._run(
             f"""
             SELECT id, {self._sql.message_bytes} FROM {ROWS}
             WHERE destination BETWEEN :destination AND :destination AND CASE WHEN error IS NULL THEN
-                message_group NOT IN (
-                    SELECT message_group FROM {ROWS}
-                    WHERE destination = :destination AND error IS NOT NULL AND message_group <> ''
-                ) END
+                message_group = '' OR message_group <> coalesce((
+                    SELECT message_group FROM {ROWS} AS parked
+                    WHERE destination = :destination AND error IS NOT NULL AND message_group >= {ROWS}.message_group
+                    ORDER BY message_group LIMIT 1
+                ), '') END
             ORDER BY destination, id LIMIT (SELECT :limit)""",
             destination=destination,
             limit=limit,

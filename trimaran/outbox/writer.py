@@ -43,7 +43,7 @@ class _Encoder:
         elif isinstance(work, BoundTask):
             app = cast(App, work.task.app)
             queue, body, options = await encode_call(app, work, work.copy_arguments())
-            key = None if "key" in options or options.get("unique") else uuid
+            key = None if options.keys() & {"key", "dedup_id"} or options.get("unique") else uuid
             message = options | {"body": write_body(body)} | ({"key": key} if key else {})
             ref = PendingRef(app, work.task, uuid, queue, key)
         else:

@@ -80,7 +80,7 @@ async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str,
     if task.app is not cast(Any, app):
         raise ValueError(f"task {task.name} belongs to another App")
     if unknown := options.keys() - Options.__annotations__.keys() - {"queue"}:
-        raise TypeError(f"a call in a batch or a workflow cannot have the option {min(unknown)}")
+        raise TypeError(f"a call in an outbox, a batch or a workflow cannot have the option {min(unknown)}")
     call = Call(task, arguments, dict(options.get("attributes", {})))
     encoded: list[EncodedCall] = []
 

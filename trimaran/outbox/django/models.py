@@ -13,7 +13,7 @@ class Row(models.Model):
     uuid = models.TextField()
     format = models.SmallIntegerField(db_default=1)
     destination = models.TextField()
-    message_group = models.TextField(db_default="")
+    message_group = models.CharField(db_default="", max_length=128)
     message = models.TextField()
     queue_settings = models.TextField(null=True)
     created_at = models.DateTimeField(db_default=Now())
@@ -26,7 +26,9 @@ class Row(models.Model):
         indexes = [
             models.Index(name=f"{ROWS}_order", fields=["destination", "id"]),
             models.Index(name=f"{ROWS}_uuid", fields=["uuid"]),
-            models.Index(name=f"{ROWS}_parked", fields=["destination"], condition=models.Q(error__isnull=False)),
+            models.Index(
+                name=f"{ROWS}_parked", fields=["destination", "message_group"], condition=models.Q(error__isnull=False)
+            ),
         ]
 
 

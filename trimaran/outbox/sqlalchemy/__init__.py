@@ -15,13 +15,15 @@ from trimaran.outbox.writer import AsyncWriter, Writer
 __all__ = ["AsyncOutbox", "Outbox", "outbox_table"]
 
 _INSERT = outbox_table(MetaData()).insert().inline()
+_DEFAULT_SCHEMA = {"schema_translate_map": None}
+"""The relay reads one table, so a tenant's session must not insert into another."""
 
 
 class Outbox(Writer):
     """Inserts messages and jobs in the caller's transaction. It never commits.
 
     Args:
-        session: A session or a connection.
+        session: A session or a connection. For a session with `binds`, pass the connection that has your data.
         dedup: Whether a message without a `dedup_id` gets its `outbox-id` as one.
     """
 
@@ -33,7 +35,7 @@ class Outbox(Writer):
         self._session = session
 
     def _insert(self, row: Row) -> None:
-        self._session.execute(_INSERT, row._asdict())
+        self._session.execute(_INSERT, row._asdict(), execution_options=_DEFAULT_SCHEMA)
 
 
 class AsyncOutbox(AsyncWriter):
@@ -49,4 +51,4 @@ class AsyncOutbox(AsyncWriter):
         self._session = session
 
     async def _insert(self, row: Row) -> None:
-        await self._session.execute(_INSERT, row._asdict())
+        await self._session.execute(_INSERT, row._asdict(), execution_options=_DEFAULT_SCHEMA)

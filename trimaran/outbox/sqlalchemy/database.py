@@ -12,6 +12,7 @@ from sqlalchemy.exc import ArgumentError, SQLAlchemyError
 from trimaran.outbox.database import CONNECTION_TIMEOUTS, check_dialect, database_error
 
 HOW_TO_CREATE = "add outbox_table(metadata) to your models and migrate, or check the database's URL"
+ASYNCPG_ONLY = ("prepared_statement_cache_size", "statement_cache_size", "command_timeout", "timeout", "direct_tls")
 _statement = cache(text)
 
 
@@ -54,8 +55,9 @@ def _create_engine(given: str | URL) -> Engine:
         return create_engine(url.set(drivername="sqlite"))
     query = dict(url.query)
     if url.drivername.endswith("+asyncpg"):
-        query.pop("prepared_statement_cache_size", None)
-        query = {"sslmode" if name == "ssl" else name: value for name, value in query.items()}
+        query = {
+            "sslmode" if name == "ssl" else name: value for name, value in query.items() if name not in ASYNCPG_ONLY
+        }
     defaults = {name: str(value) for name, value in CONNECTION_TIMEOUTS.items()}
     url = url.set(drivername="postgresql+psycopg", query={**defaults, **query})
     return create_engine(url, connect_args={"prepare_threshold": None})  # Poolers may not keep prepared statements.

@@ -30,7 +30,7 @@ class Migration(migrations.Migration):
                 ("uuid", models.TextField()),
                 ("format", models.SmallIntegerField(db_default=1)),
                 ("destination", models.TextField()),
-                ("message_group", models.TextField(db_default="")),
+                ("message_group", models.CharField(db_default="", max_length=128)),
                 ("message", models.TextField()),
                 ("queue_settings", models.TextField(null=True)),
                 ("created_at", models.DateTimeField(db_default=django.db.models.functions.datetime.Now())),
@@ -43,7 +43,7 @@ class Migration(migrations.Migration):
                     models.Index(fields=["uuid"], name="trimaran_outbox_uuid"),
                     models.Index(
                         condition=models.Q(("error__isnull", False)),
-                        fields=["destination"],
+                        fields=["destination", "message_group"],
                         name="trimaran_outbox_parked",
                     ),
                 ],
