@@ -96,7 +96,8 @@ async def test_job_that_restarts_without_a_stream_is_not_ended_with_the_stream(n
         [timer] = worker._prefetcher._grace_timers.values()
         timer._run()
         await until(lambda: events == ["started", "cancelled", "started"])
-        assert await streams_of(node).departures._end_leases(("tasks", worker._prefetcher.name))
+        departures = streams_of(node).departures
+        assert await departures._end_leases(("tasks", worker._prefetcher.name), departures._leaders("tasks"))
         node.client.pass_time(1)
         assert (await client.queue("tasks").info())["leased"] == 1
 
