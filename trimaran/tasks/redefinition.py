@@ -1,4 +1,4 @@
-"""Tells a notebook cell or a module that is run again from a task name that is used twice by mistake."""
+"""Distinguishes a notebook cell or a module that is run again from a task name that is used twice by mistake."""
 
 from __future__ import annotations
 
