@@ -136,7 +136,10 @@ class Pool:
 
     def _end_all(self, problem: dict[str, Any]) -> None:
         for member in list(self._members):
-            member.end()
+            if problem["status"] == 503:
+                member.interrupt()
+            else:
+                member.end()
             member.channel.write("unsubscribed", member.id, problem)
 
     def add(self, subscription: StreamSubscription) -> None:

@@ -22,7 +22,7 @@ from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.pools import PIECE_BYTES, Source, join_pool
-from trimaran.api.stream.subscriptions import StreamSubscription
+from trimaran.api.stream.subscriptions import StreamSubscription, Subscriptions
 from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -47,7 +47,7 @@ class Stream(Channel):
         self._streams, self.opened_s = streams, time.monotonic()
         self.address = reservation_of(request).address
         self.caller: Caller | None = None
-        self.subscriptions: dict[int, StreamSubscription] = {}
+        self.subscriptions = Subscriptions()
         self._upgrade: tuple[web.Request, Grant | None] | None = request, grant
         """The upgrade request, which is kept only until the stream is authenticated."""
 
@@ -92,8 +92,7 @@ class Stream(Channel):
             elif type(frame) is frames.Subscribe:
                 self._subscribe(caller, frame)
             else:
-                if type(frame) is frames.Unsubscribe and (ended := self.subscriptions.get(frame.subscription)):
-                    ended.end()
+                if type(frame) is frames.Unsubscribe and (ended := self.subscriptions.unsubscribe(frame.subscription)):
                     self._streams.departures.add(ended, ends_leases=False)
                 if frame.id:
                     self.write("ok", frame.id, {})
@@ -161,6 +160,7 @@ class Stream(Channel):
             settings = found.settings
             if settings.groups or settings.concurrency_max or settings.single_active:
                 self.may_hold_acks = False
+            self.subscriptions.interrupted.pop((queue, receive.consumer), None)
             if subscription.is_active:
                 if params.silence_ms is not UNSET:
                     self.allow_silence(params.silence_ms)
@@ -186,6 +186,7 @@ class Stream(Channel):
         """End all subscriptions without notifying the client."""
         for subscription in list(self.subscriptions.values()):
             subscription.end()
+        self.subscriptions.interrupted.clear()
 
     def on_flow_changed(self) -> None:
         """Pause or continue the deliveries."""
@@ -194,7 +195,7 @@ class Stream(Channel):
 
     def on_closed(self, code: CloseCode) -> None:
         """See `Channel`."""
-        self._upgrade, subscriptions = None, list(self.subscriptions.values())
+        self._upgrade, subscriptions = None, [*self.subscriptions.interrupted.values(), *self.subscriptions.values()]
         self.end_subscriptions()
         for subscription in subscriptions:
             self._streams.departures.add(subscription, ends_leases=True)

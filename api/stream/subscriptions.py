@@ -5,11 +5,28 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from trimaran.api.stream.channel import Channel
-from trimaran.api.stream.frames import CREDIT_MAX
+from trimaran.api.stream.frames import CREDIT_MAX, SUBSCRIPTIONS_MAX
 from trimaran.cluster.presence import Announcer, Consumer
 
 if TYPE_CHECKING:
     from trimaran.api.stream.pools import Pool
+
+
+class Subscriptions(dict[int, "StreamSubscription"]):
+    """The active subscriptions of a stream, by id."""
+
+    __slots__ = ("interrupted",)
+
+    def __init__(self) -> None:
+        self.interrupted: dict[Consumer, StreamSubscription] = {}
+        """The subscriptions that an outage has ended, and whose leases are still tied to the stream."""
+
+    def unsubscribe(self, frame_id: int) -> StreamSubscription | None:
+        """End a subscription at its client's request, and return it if it was active."""
+        self.interrupted = {consumer: each for consumer, each in self.interrupted.items() if each.id != frame_id}
+        if (subscription := self.get(frame_id)) is not None:
+            subscription.end()
+        return subscription
 
 
 class StreamSubscription:
@@ -23,12 +40,11 @@ class StreamSubscription:
     def __init__(
         self,
         channel: Channel,
-        registry: dict[int, StreamSubscription],
+        registry: Subscriptions,
         announcer: Announcer,
         frame_id: int,
         credit: int,
     ) -> None:
-        """`registry` has the stream's subscriptions by id."""
         self.channel, self._registry, self.id, self.credit = channel, registry, frame_id, min(credit, CREDIT_MAX)
         self._announcer, self._is_announced = announcer, False
         self.pool: Pool | None = None
@@ -60,6 +76,13 @@ class StreamSubscription:
         if self.consumer is not None and is_present != self._is_announced:
             self._is_announced = is_present
             (self._announcer.add if is_present else self._announcer.remove)(self.consumer)
+
+    def interrupt(self) -> None:
+        """End the subscription because of an outage. Its `return_after_ms` still applies when the stream ends."""
+        self.end()
+        interrupted = self._registry.interrupted
+        if self.consumer is not None and self.return_after_ms is not None and len(interrupted) < SUBSCRIPTIONS_MAX:
+            interrupted[self.consumer] = self
 
     def end(self) -> None:
         """Stop deliveries. The messages that were delivered stay leased."""

@@ -7,7 +7,7 @@ import time
 import pytest
 from aiohttp import WSMsgType
 
-from tests.api.fake_client import Gateway
+from tests.api.fake_client import Gateway, unknown
 from tests.api.validated_requests import ask, send
 from tests.shards.offline import OfflineRouter
 from tests.stream.peer import MSGPACK, bodies, connect, counts, receipts, streams_of, until
@@ -263,6 +263,34 @@ async def test_leases_stay_if_the_consumer_is_not_gone(node, event):
         else:
             await departed(node, streams_left=1)
         assert await counts(node) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("event", "is_returned"),
+    [("died", True), ("was refused", True), ("unsubscribed", False), ("resubscribed", False), ("moved", False)],
+)
+async def test_leases_end_with_the_stream_after_an_outage_has_ended_the_subscription(node, event, is_returned):
+    fields = {"consumer": "worker", "lease_ms": 600_000, "return_after_ms": 0}
+    await send(node, "jobs", "a")
+    async with connect(node) as second:
+        async with connect(node) as first:
+            await first.subscribe(1, "jobs", **fields)
+            await first.messages(1, 1)
+            node.client.fails_with = unknown()
+            await first.write(["credit", 0, 1, 1])
+            assert (await first.take(1, "unsubscribed"))[1]["status"] == 503
+            if event == "was refused":
+                node.client.fails_with = unknown()
+                assert (await first.refusal("subscribe", "jobs", fields))["status"] == 503
+            node.client.fails_with = None
+            if event == "unsubscribed":
+                await first.call("unsubscribe", 1)
+            elif event == "resubscribed":
+                await first.subscribe(2, "jobs", credit=0, consumer="worker")
+            elif event == "moved":
+                await second.subscribe(1, "jobs", credit=0, **fields)
+        await departed(node, streams_left=1)
+        assert await counts(node) == ((1, 0) if is_returned else (0, 1))
 
 
 @pytest.mark.parametrize("holds_message", [False, True])
