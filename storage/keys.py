@@ -69,6 +69,9 @@ TIMER_OUTCOMES = b"U"
 TIMER_FILTER = b"W"
 TIMER_EXPIRY = b"X"
 TIMER_HISTORIES = b"Y"
+TIMER_WORKFLOW = b"A"
+TIMER_WORKFLOW_HOME = b"V"
+TIMER_BLOCKED_STEPS = b"I"
 
 NUMBERED_TIMERS = frozenset(
     (
@@ -85,6 +88,8 @@ NUMBERED_TIMERS = frozenset(
         TIMER_RATE,
         TIMER_TOPIC,
         TIMER_TOPIC_DEDUP,
+        TIMER_WORKFLOW,
+        TIMER_WORKFLOW_HOME,
     )
 )
 """Timer kinds whose subject begins with a queue or topic number. They have one lane for each number."""

@@ -85,6 +85,8 @@ PRESENCE_LEVEL = 9
 """The work of a disconnected consumer can be passed on. Gateways respond to pings, and send `PresenceUpdate`."""
 SESSION_GRACE_LEVEL = 9
 """An expired session has a grace period, so that it outlasts a jump of cluster time (`storage.rules.sessions`)."""
+WORKFLOWS_LEVEL = 9
+"""Workflows have a record, and the cluster enqueues their steps (`storage.rules.workflows`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

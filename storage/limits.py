@@ -399,6 +399,37 @@ CRON_CHARACTERS_MAX = 256
 TIME_ZONE_CHARACTERS_MAX = 64
 """Maximum length of a time zone name: twice that of the longest one."""
 
+WORKFLOW_NODES_MAX = 2_000_000
+"""Maximum steps, chains and groups of a workflow. Each is a record."""
+
+WORKFLOW_DEPTH_MAX = 500
+"""Maximum nesting of chains and groups. Uploading one node can complete all that enclose it."""
+
+WORKFLOW_QUEUES_MAX = 100
+"""Maximum queues of a workflow. They are listed in its record, which every step rewrites."""
+
+WORKFLOW_NAME_BYTES_MAX = 200
+"""Maximum size of the label of a workflow or a step."""
+
+WORKFLOW_RESULT_BYTES_MAX = 1024 * 1024
+"""Maximum size of one step's result: that of the largest message."""
+
+WORKFLOW_RESULT_QUOTA_FACTOR = 2
+"""Results are accepted up to this multiple of a `stored_bytes` quota. Workflows free their space only by finishing, so
+they must be able to finish when producers have used up the quota.
+"""
+
+WORKFLOW_OPERATION_STEPS = 8
+"""The timer steps of a workflow that an operation does itself. That takes a chain to its next step in one entry."""
+
+WORKFLOW_BLOCKED_CHECK_MS = 1000
+"""How often a full queue is checked for its blocked steps. Completing a step in that queue checks it too."""
+
+WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN = NOTES_BYTES_MAX, 10 * 60 * 1000
+"""A finished workflow that would bring the results of its queue's finished workflows above this size is kept only for
+this time. Such results count towards no quota.
+"""
+
 QUOTAS_MAX = 100
 """Maximum quotas in a cluster. The name of every created or deleted resource is matched against each."""
 

@@ -78,6 +78,7 @@ from trimaran.storage.operations.shards.operations import (
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, UploadWorkflow
 from trimaran.storage.rules import (
     access_keys,
     backup,
@@ -100,6 +101,7 @@ from trimaran.storage.rules.shards import links, splits
 from trimaran.storage.rules.timers import run_timers
 from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
+from trimaran.storage.rules.workflows import operations as workflows
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -215,6 +217,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return _link(work, operation, transact(work, operation, bodies, _dispatch))
         case Publish():
             return publish(work, operation, bodies)
+        case CompleteStep() | UploadWorkflow() | CancelWorkflow():
+            return workflows.apply(work, operation, bodies)
         case FireSchedule():
             return schedules.fire_schedule(work, operation, bodies)
         case StepRedrive():

@@ -63,6 +63,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.operations.settle import Claim, Nack
+from trimaran.storage.operations.workflows.queries import GetWorkflow
 
 TIMED_OUT = "the cluster did not answer in time"
 REFUSED_WHEN_RESENT = "the leader changed, and the new one refused the repeated request without knowing its outcome"
@@ -220,7 +221,7 @@ class ShardClient(ControlClient):
         receive = inner if type(inner) is Receive else None
         self._seq += 1
         item = encode_item(self._session, self._seq, operation, block)
-        is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitCompletion)
+        is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitCompletion, GetWorkflow)
         call = self._calls[self._seq] = _Call(self._seq, operation, item, future, receive, is_keyed, may_wait)
         self._unsent.append(call)
         return call
@@ -405,7 +406,7 @@ def _wait_ms(operation: Operation) -> int:
     """Return how long an operation may wait. If the queue's default applies, assume the longest allowed wait."""
     if type(operation) is Receive:
         return operation.wait_ms if operation.wait_ms >= 0 else WAIT_MS_MAX
-    return operation.wait_ms if type(operation) is AwaitCompletion else 0
+    return operation.wait_ms if type(operation) is AwaitCompletion or type(operation) is GetWorkflow else 0
 
 
 def _result_of(future: asyncio.Future[_R]) -> _R | None:

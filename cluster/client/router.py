@@ -44,6 +44,7 @@ from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, MOVED, Refused
 from trimaran.storage.operations.shards.operations import CurrentShardMap, GetShardMap
+from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import ShardMap
 
@@ -410,7 +411,7 @@ def _with_less_wait(operation: Operation, waited_ms: int) -> Operation:
     if type(operation) is Keyed:
         inner = _with_less_wait(operation.operation, waited_ms)
         return operation if inner is operation.operation else replace(operation, operation=inner)
-    if isinstance(operation, Receive | AwaitCompletion) and operation.wait_ms:
+    if isinstance(operation, Receive | AwaitCompletion | GetWorkflow) and operation.wait_ms:
         # A negative wait stands for the queue's default, which starts again.
         return replace(operation, wait_ms=max(0, operation.wait_ms - waited_ms) if operation.wait_ms > 0 else -1)
     return operation

@@ -17,6 +17,7 @@ import structlog
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.settle import Ack, Extend
 from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.operations.workflows.commands import CompleteStep
 
 STORE_FULL = "store_full"
 """Refusal code: too few replicas have enough free space for more data."""
@@ -51,6 +52,8 @@ def without_notes(operation: Operation) -> Operation:
     match operation:
         case Ack(notes=notes) | Extend(notes=notes) if notes:
             return msgspec.structs.replace(operation, notes={})
+        case CompleteStep(note=str()):
+            return msgspec.structs.replace(operation, note=None)
         case Keyed():
             inner = without_notes(operation.operation)
             return operation if inner is operation.operation else msgspec.structs.replace(operation, operation=inner)

@@ -66,11 +66,13 @@ from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLea
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.topics import PreviewPublish
 from trimaran.storage.operations.traits import QueueLayout
+from trimaran.storage.operations.workflows.queries import WorkflowInfo
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.shards import is_misrouted
+from trimaran.storage.work.workflows import waiter_id
 
 
 class _Proposal(msgspec.Struct):
@@ -401,6 +403,9 @@ class Leadership:
             outcome, block = answer(self._store, request.operation)
             if type(outcome) is MessageStatus and not outcome.is_end and self._monotonic() < deadline_s(request):
                 self.completion_waiters.park(request, outcome.message_id)
+                return True
+            if type(outcome) is WorkflowInfo and outcome.is_pending and self._monotonic() < deadline_s(request):
+                self.completion_waiters.park(request, waiter_id(outcome.workflow))
                 return True
             if type(outcome) is RegistrationList:
                 waiting = self.receives.dispatcher.count_by_consumer()

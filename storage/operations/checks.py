@@ -9,6 +9,7 @@ from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.operations.workflows.commands import CompleteStep, UploadWorkflow
 
 
 def is_intact(operation: Operation, messages: memoryview) -> bool:
@@ -29,5 +30,11 @@ def is_intact(operation: Operation, messages: memoryview) -> bool:
             )
         case Keyed():
             return is_intact(operation.operation, messages)
+        case _ if not messages:
+            return True
+        case UploadWorkflow():
+            return not block.is_damaged(messages, len(operation.steps))
+        case CompleteStep():
+            return not block.is_damaged(messages, 1)
         case _:
             return True

@@ -67,6 +67,8 @@ from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, Traits, check_traits, fixed_cost
 from trimaran.storage.operations.transactions import Committed, Transaction
+from trimaran.storage.operations.workflows.commands import WorkflowOperation, WorkflowUploaded
+from trimaran.storage.operations.workflows.queries import WorkflowQuery, WorkflowQueryOutcome
 from trimaran.storage.rights import Need, Right
 
 if TYPE_CHECKING:
@@ -108,7 +110,7 @@ Management = (
 )
 """Administrative operations, as opposed to those that send, receive and settle messages."""
 
-ClientOperation = Send | Receive | SettleOperation | Publish | Transaction | Management
+ClientOperation = Send | Receive | SettleOperation | Publish | Transaction | WorkflowOperation | Management
 """An operation that a client can request, without the `Keyed` wrapper."""
 
 
@@ -200,6 +202,7 @@ Query = (
     | GetAwsState
     | GetBackupStatus
     | ShardQuery
+    | WorkflowQuery
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -239,6 +242,8 @@ Outcome = (
     | AwsState
     | BackupStatus
     | ShardOutcome
+    | WorkflowUploaded
+    | WorkflowQueryOutcome
 )
 
 Operation = Returns[Outcome]

@@ -18,6 +18,7 @@ from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery, StuckQuery
 from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, ListNames, ListPart
 from trimaran.storage.operations.topics import TopicQuery
+from trimaran.storage.operations.workflows.queries import WorkflowQuery
 from trimaran.storage.queries import (
     access_keys,
     messages,
@@ -30,6 +31,7 @@ from trimaran.storage.queries import (
     shards,
     stuck,
     topics,
+    workflows,
 )
 from trimaran.storage.queries.aws import aws_state
 from trimaran.storage.queries.summary import stored_fingerprint
@@ -46,6 +48,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return shards.answer(state, query), b""
     if isinstance(query, MessageQuery):
         return messages.answer(state, query)
+    if isinstance(query, WorkflowQuery):
+        return workflows.answer(state, query)
     if isinstance(query, StuckQuery):
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):

@@ -22,6 +22,7 @@ types may not, because stores of older releases are decoded with them.
     I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
     E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
+    C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
     j NAME               Schedule   a schedule: its plan and the results of its runs
     a DUE NAME           -          an alarm: the leader fires the schedule at DUE (cluster milliseconds)
     z NUMBER TASK        Redrive    a task that moves dead letters of a queue
@@ -78,11 +79,12 @@ not dead. In other queues, it lists the chunks with ready messages.
 A *filter index* records which messages of a queue match a consumer filter. The leader computes the matches and proposes
 them, and the rules store them in the chunks (`storage.rules.filter_indexes`). Such chunks are *indexed*.
 
-Queues, topics and filter indexes are numbered from one counter (`storage.work.numbers`). A purge gives the queue a new
-number, which makes purging instant. Timers delete the records under the old number.
+Queues, topics, workflows and filter indexes are numbered from one counter (`storage.work.numbers`). A purge gives the
+queue a new number, which makes purging instant. Timers delete the records under the old number.
 
 Timers by kind:
 
+    A HOME NUMBER    continue or delete a workflow
     B NUMBER         delete the remaining records of a deleted topic
     C NUMBER CHUNK   end leases or delays in this chunk
     D NUMBER         delete dedup ids whose window has ended
@@ -90,6 +92,7 @@ Timers by kind:
     F NUMBER GROUP   mark a group whose rate limit allows deliveries again
     G NUMBER         delete the remaining records of a purged or deleted queue
     H NUMBER CHUNK   delete the history of removed messages (set by older releases; replaced by Y)
+    I NAME           enqueue the steps that the queue has blocked
     J NUMBER TOKEN ID  delete a forward
     K KEY            delete an idempotency record (set by older releases, which had a timer for each)
     L INDEX OWNER    delete a batch of idempotency records
@@ -102,6 +105,7 @@ Timers by kind:
     S SESSION        delete an idle gateway session
     T NAME           delete a topic's old routing records
     U SESSION        continue deleting the outcomes that a gateway has received
+    V HOME           delete the workflows of a deleted queue
     W NUMBER FILTER  delete an unused filter index and its marks
     X NUMBER CHUNK   expire the chunk's messages
     Y NUMBER         delete old histories of removed messages

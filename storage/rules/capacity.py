@@ -27,6 +27,12 @@ def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], size
         refused = usage.refuse_bytes(work, queue.name, queue.owner, uncounted_size + size, uncounted + count)
         if refused is not None or not (settings.messages_max or settings.bytes_max):
             return refused
+    return make_room(work, queue, count, size)
+
+
+def make_room(work: UnitOfWork, queue: Queue, count: int, size: int) -> Refused | None:
+    """Check the capacity for `count` messages of `size` bytes, and evict if allowed. Returns a refusal on failure."""
+    settings = queue.settings
     for limit, more, what in (
         (settings.messages_max, count, "messages_max"),
         (settings.bytes_max, size, "bytes_max"),
@@ -86,7 +92,7 @@ def _evict(chunk: OpenChunk, first: int, end: int) -> None:
             if chunk.queue.settings.overflow == "drop_oldest":
                 chunk.queue.counts.dropped += segment.count
                 history.note(chunk, segment.first, segment.count, history.DROPPED)
-                chunk.drop(segment)
+                chunk.drop(segment, history.DROPPED)
             else:
                 moved = move_to_dead_letters(chunk, segment, OVERFLOW)
                 assert moved, "the dead-letter queue's capacity was checked"

@@ -11,7 +11,7 @@ from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DeadLetterInfo, Extras, Lifetime, Queue, Segment
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import activity, forwards, history, lifetimes
+from trimaran.storage.work import activity, forwards, history, lifetimes, workflow_steps
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.ranks import rank_of
@@ -93,7 +93,7 @@ def expire(chunk: OpenChunk, segment: Segment) -> None:
             _keep_dead(chunk, segment, EXPIRED)
             return
     history.note(chunk, segment.first, segment.count, history.EXPIRED)
-    chunk.drop(segment)
+    chunk.drop(segment, history.EXPIRED)
 
 
 def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool = False) -> bool:
@@ -176,12 +176,13 @@ def move(
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:
         lifetimes.write(work, target.number, message_id, Lifetime(ttl_ms))
+    workflow_steps.moved(chunk, target, message_id)
     new_chunk = work.add_chunk(target, message_id, moved)
     if not target.retention_due_ms:
         work.schedule_retention(target)
     history.note(chunk, first, count, history.MOVED, target.name, why, message_id)
     history.note(new_chunk, 0, count, what, queue.name, why, chunk.id + first)
-    chunk.drop(segment)
+    chunk.drop(segment, history.MOVED)
     return message_id
 
 

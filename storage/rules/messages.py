@@ -61,7 +61,7 @@ def cancel_message(work: UnitOfWork, operation: CancelMessage) -> Outcome:
         position = operation.message_id - chunk.id
         history.note(chunk, position, 1, history.CANCELLED)
         for segment in isolate(chunk.segments, position, position + 1):
-            chunk.drop(segment)
+            chunk.drop(segment, history.CANCELLED)
     return Done()
 
 

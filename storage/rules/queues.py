@@ -35,6 +35,7 @@ from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.redrive import queue_emptied
 from trimaran.storage.rules.shards.links import unlink
+from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.work import activity, usage
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
@@ -150,6 +151,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     queue_emptied(work, queue.number, None)
     work.state.delete(keys.name_key(name))
     unlink(work, name)
+    queue_deleted(work, name)
     work.deleted.append(name)
     work.shard.queues -= 1
     usage.give_back(work, "queues", name, queue.owner)

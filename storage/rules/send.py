@@ -177,6 +177,24 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
         work.schedule_retention(queue)
 
 
+def send_stored(work: UnitOfWork, queue: Queue, stored: Chunk, options: Options) -> int:
+    """Add the single message of a chunk that is in no queue, without any check. Returns its id."""
+    message_id, due_ms = queue.next_id, _due_ms(queue, options, work.now_ms)
+    queue.next_id += 1
+    queue.counts.sent += 1
+    queue.bytes += stored.blocks[0].size
+    if options.ttl_ms:
+        lifetimes.write(work, queue.number, message_id, Lifetime(options.ttl_ms))
+    segments, rank = [Segment(0, 1, due_ms=due_ms)], rank_of(queue.settings, options.priority, work.now_ms)
+    extras = _extras(work, queue, Batch(0, 1, options), due_ms, None)
+    chunk = Chunk(stored.index, work.now_ms, stored.blocks, stored.sizes, segments, rank, extras)
+    work.add_chunk(queue, message_id, chunk)
+    if not queue.retention_due_ms:
+        work.schedule_retention(queue)
+    activity.touch(work, queue)
+    return message_id
+
+
 def _extend(segments: list[Segment], first: int, count: int) -> None:
     """Append ready messages to a chunk. They join the last segment if that is adjacent and was never delivered."""
     last = segments[-1]

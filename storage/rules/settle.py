@@ -112,7 +112,7 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
                 history.store_notes(chunk, segment, operation.notes, is_acked=True)
             if queue.settings.history_ms:
                 history.note(chunk, segment.first, segment.count, history.ACKED, segment.consumer)
-            chunk.drop(segment)
+            chunk.drop(segment, history.ACKED)
         case Nack():
             if segment.token < 0:
                 return  # the lease has already ended

@@ -13,9 +13,9 @@ from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.records import Chunk, Queue, Segment
-from trimaran.storage.work import bitmaps, history, lifetimes, splits
+from trimaran.storage.work import bitmaps, history, lifetimes, splits, workflow_steps
 from trimaran.storage.work.interfaces import Work
-from trimaran.storage.work.segments import Tally, message_sizes, tally
+from trimaran.storage.work.segments import NO_MESSAGES, Tally, message_sizes, tally
 
 _NO_MARKS: frozenset[int] = frozenset()
 
@@ -80,6 +80,8 @@ class OpenChunk:
             self._mark_matches()
         if self.segments:
             self.is_changed = True
+            if record.extras is not None and record.extras.key and (before is NO_MESSAGES or before.dead != after.dead):
+                workflow_steps.changed(self)
             if lifetimes.may_be_over(self) and work.level >= LIFETIMES_LEVEL:
                 lifetimes.schedule_check(self)
         else:
@@ -91,8 +93,10 @@ class OpenChunk:
                 history.chunk_gone(work, queue, self.id)
             work.forget_chunk(queue.number, self.id, record)
 
-    def drop(self, segment: Segment) -> None:
-        """Remove the messages of a segment."""
+    def drop(self, segment: Segment, event: str) -> None:
+        """Remove the messages of a segment. `event` is the cause, from `storage.work.history`."""
+        if self.record.extras is not None and self.record.extras.key:
+            workflow_steps.removed(self, segment, event)
         self.queue.bytes -= sum(message_sizes(self.record, segment.first, segment.count))
         self.work.record_ended(self.queue, self.id + segment.first, segment.count)
         self.segments.remove(segment)

@@ -27,6 +27,15 @@ def remember(chunk: OpenChunk, segment: Segment, target: Queue, message_id: int)
         work.set_timer(forward.until_ms, keys.TIMER_FORWARD, subject)
 
 
+def follow(work: UnitOfWork, queue: Queue, token: int, message_id: int) -> tuple[Queue, int] | None:
+    """Return the new queue and id of a message that has moved by itself while this lease token was valid."""
+    found = work.state.get(keys.forward_key(keys.forward_subject(queue.number, token, message_id)))
+    forward = None if found is None else records.decode_forward(found)
+    if forward is None or (target := work.queue_by_number(forward.number)) is None:
+        return None
+    return target, forward.message_id
+
+
 def ack(work: UnitOfWork, queue: Queue, claim: Claim, notes: dict[int, str]) -> set[int]:
     """Ack the claim's messages that wait in a dead-letter queue and were not received there. Returns their old ids."""
     acked: set[int] = set()
@@ -59,5 +68,5 @@ def _ack_moved(work: UnitOfWork, target: Queue, old_ids: range, shift: int, note
                 target.counts.acked += segment.count
                 history.store_notes(chunk, segment, shifted, is_acked=True)
                 history.note(chunk, segment.first, segment.count, history.ACKED)
-                chunk.drop(segment)
+                chunk.drop(segment, history.ACKED)
     return acked

@@ -27,6 +27,7 @@ class Work(Protocol):
     forgets_left: int
     serving: GroupHandle | None
     more_ready: set[str]
+    ended: dict[str, list[range]]
     timer_ms: float
     turns: dict[bytes, bytes]
     histories: dict[bytes, History]
@@ -34,6 +35,9 @@ class Work(Protocol):
     @property
     def level(self) -> int:
         """The level whose rules apply to the entry."""
+
+    def fingerprint_of(self, index: int) -> bytes:
+        """Return the fingerprint of a log entry."""
 
     def set_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Set a timer."""

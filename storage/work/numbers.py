@@ -1,4 +1,4 @@
-"""The numbers that identify queues, topics and filter indexes in keys.
+"""The numbers that identify queues, topics, workflows and filter indexes in keys.
 
 They have 32 bits and come from one counter. Subscription versions use the same counter, without that limit. When the
 numbers wrap around, they are reused, skipping those that are still in use. Any timer of a previous owner has long run
@@ -18,8 +18,8 @@ NUMBERS = 1 << 32
 
 
 def queue_number(work: UnitOfWork) -> int:
-    """Allocate a number for a new or purged queue."""
-    prefixes = [b"n", b"c", b"z", keys.SKIPPED_IDS, *(bytes((letter,)) for letter in keys.QUEUE_PREFIXES)]
+    """Allocate a number for a new or purged queue, or for a workflow, which has chunks too."""
+    prefixes = [b"n", b"c", b"z", b"Cw", b"Cl", keys.SKIPPED_IDS, *(bytes((letter,)) for letter in keys.QUEUE_PREFIXES)]
     return _next(work, lambda number: any(work.state.first(each + keys.u32(number)) for each in prefixes))
 
 

@@ -28,7 +28,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
-from trimaran.storage.work import lanes, lifetimes, usage
+from trimaran.storage.work import lanes, lifetimes, usage, workflow_steps
 from trimaran.storage.work.backup import is_cluster_paused
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
@@ -380,7 +380,7 @@ class UnitOfWork:
         chunk.update()
         self.state.put(keys.chunk_key(queue.number, chunk_id), records.encode(record))
         chunk.is_changed = False  # it was just written
-        self.state.put(keys.entry_key(record.index, queue.number, chunk_id), self._fingerprint_of(record.index))
+        self.state.put(keys.entry_key(record.index, queue.number, chunk_id), self.fingerprint_of(record.index))
         return chunk
 
     def remove_dead_chunk(self, number: int, chunk_id: int) -> None:
@@ -389,6 +389,7 @@ class UnitOfWork:
         record = records.decode_chunk(found or b"") if known is None else known.record
         for due_ms in sorted(tally(record.segments).dues):
             self.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
+        workflow_steps.purged(self, number, chunk_id, record)
         self.forget_chunk(number, chunk_id, record)
 
     def forget_chunk(self, number: int, chunk_id: int, record: Chunk) -> None:
@@ -405,7 +406,8 @@ class UnitOfWork:
             lifetimes.forget(self, number, chunk_id)
         self.state.delete(keys.entry_key(record.index, number, chunk_id))
 
-    def _fingerprint_of(self, index: int) -> bytes:
+    def fingerprint_of(self, index: int) -> bytes:
+        """Return the fingerprint of a log entry."""
         if index != self.index:
             return self.state.fingerprint(index)
         self._fingerprint = self._fingerprint or self.state.fingerprint(index)

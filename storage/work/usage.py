@@ -110,8 +110,8 @@ def message_overhead(state: State, holder: str) -> int:
     return 0 if found is None else keys.read_u32(found)
 
 
-def refuse_bytes(work: Work, name: str, owner: str, size: int, messages: int) -> Refused | None:
-    """Return a refusal if a queue's growth by `size` bytes and `messages` messages would exceed a quota.
+def refuse_bytes(work: Work, name: str, owner: str, size: int, messages: int, *, factor: int = 1) -> Refused | None:
+    """Return a refusal if a queue's growth by `size` bytes and `messages` messages would exceed `factor` times a quota.
 
     Messages that the same entry adds to other queues are not counted yet.
     """
@@ -121,7 +121,7 @@ def refuse_bytes(work: Work, name: str, owner: str, size: int, messages: int) ->
         if not limit:
             continue
         used = used_by(work.state, holder).stored_bytes + used_elsewhere(work.state, holder).stored_bytes
-        if used + size + messages * message_overhead(work.state, holder) > limit:
+        if used + size + messages * message_overhead(work.state, holder) > factor * limit:
             return Refused(QUOTA_EXCEEDED, limit, detail="stored_bytes", queue=holder, used=used)
     return None
 

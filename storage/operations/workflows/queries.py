@@ -1,0 +1,95 @@
+"""Reading the state and the results of workflows."""
+
+from __future__ import annotations
+
+import msgspec
+
+from trimaran.storage.levels import WORKFLOWS_LEVEL
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.traits import Scope, Traits
+from trimaran.storage.records.workflows import Node, Status, Workflow
+from trimaran.storage.rights import Right
+
+
+class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
+    """Wait up to `wait_ms` until a workflow has ended or failed, and return it. `queue` is any of its queues."""
+
+    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    workflow: str
+    wait_ms: int = 0
+
+
+class ListWorkflows(Returns["WorkflowList"], frozen=True, tag=164):
+    """List the workflows that belong to a queue, newest first, from the number `start` down."""
+
+    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    limit: int
+    status: Status | None = None
+    start: int = 2**32 - 1
+
+
+class ReadWorkflowResult(Returns["ResultPage"], frozen=True, tag=165):
+    """Read the result of a workflow that has succeeded, from the node `start` on."""
+
+    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    workflow: str
+    start: int = 0
+
+
+class ReadStepInput(Returns["ResultPage"], frozen=True, tag=166):
+    """Check that a message is a step that may run, and read the result of its predecessor from the node `start` on."""
+
+    traits = Traits(WORKFLOWS_LEVEL, Right.READ, Scope.QUEUE)
+
+    queue: str
+    message_id: int
+    start: int = 0
+    only_checks: bool = False
+
+
+class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
+    """A workflow, some of its dead and failed steps, and the queues that block its steps."""
+
+    workflow: Workflow
+    failures: list[Node]
+    blocking: list[str]
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether it is neither ended nor failed."""
+        return self.workflow.status in ("uploading", "running")
+
+
+class WorkflowList(msgspec.Struct, array_like=True, frozen=True, tag=164):
+    """A page of workflows. `resume` is the `start` of the next page, if there is one."""
+
+    workflows: list[Workflow]
+    resume: int | None = None
+
+
+class ResultItem(msgspec.Struct, array_like=True, frozen=True):
+    """A part of a result, in pre-order. Without any field, it is a step whose result is not stored."""
+
+    members: int | None = None
+    """A group: the results of this many members follow."""
+    failure: Node | None = None
+    """A member that has failed, because of this step."""
+    has_value: bool = False
+    """A step, whose result is the next message of the block."""
+
+
+class ResultPage(msgspec.Struct, array_like=True, frozen=True, tag=165):
+    """A page of a result. `resume` is the `start` of the next page, if there is one."""
+
+    items: list[ResultItem]
+    resume: int | None = None
+
+
+WorkflowQuery = GetWorkflow | ListWorkflows | ReadWorkflowResult | ReadStepInput
+WorkflowQueryOutcome = WorkflowInfo | WorkflowList | ResultPage

@@ -1,0 +1,190 @@
+"""The records of workflows, and their keys. `docs/internals/workflows.md` explains how they work together.
+
+Cq NAME                    Home      totals of the workflows that belong to a queue; absent if it has none
+Cl HOME STATUS NUMBER      -         the workflows of a home, by status
+Ci ID                      u32       workflow id → workflow number
+Cw NUMBER                  Workflow
+Cn NUMBER NODE             Node      a step, a chain or a group, numbered in pre-order
+Ca NUMBER NODE             -         the agenda: the node has members to start, or its end to report to its parent
+Cf NUMBER STATE NODE       -         a step that is dead or has failed
+Cb NAME 0xff NUMBER NODE   -         a step that is blocked, because the queue NAME is full or missing
+c NUMBER NODE              Chunk     a step's message until it is enqueued, and its result once it has succeeded
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Literal, get_args
+
+import msgspec
+
+from trimaran.storage.keys import u32
+from trimaran.storage.options import Options
+
+HOMES = b"Cq"
+STEP_KEY_PREFIX = "workflow/"
+"""The message of a step has the key `workflow/ID/NODE`."""
+NO_NODE = -1
+
+Kind = Literal["step", "chain", "group"]
+Ending = Literal["succeeded", "failed", "cancelled", "expired"]
+Status = Literal["uploading", "running", "succeeded", "failed", "cancelled", "expired"]
+STATUSES: tuple[Status, ...] = get_args(Status)
+
+
+class Phase(IntEnum):
+    """The stages of a workflow's records, in order."""
+
+    UPLOADING = 0
+    RUNNING = 1
+    CLOSING = 2
+    """It has finished or was cancelled. A sweep over its nodes removes the data that is no longer needed."""
+    KEPT = 3
+    DELETING = 4
+
+
+class NodeState(IntEnum):
+    """The state of a node. The states from `SUCCEEDED` on are final."""
+
+    WAITING = 0
+    BLOCKED = 1
+    ACTIVE = 2
+    DEAD = 3
+    """The step is a dead letter, and the workflow continues if it is redriven."""
+    SUCCEEDED = 4
+    FAILED = 5
+    CANCELLED = 6
+    """The workflow ended without it."""
+
+
+class Home(msgspec.Struct, array_like=True):
+    """Totals of the workflows that belong to one queue. They are deleted with it, and count towards its quotas."""
+
+    number: int
+    """That of the first workflow. It distinguishes the queue from a deleted one of the same name."""
+    owner: str
+    workflows: int = 0
+    nodes: int = 0
+    bytes: int = 0
+    """With `nodes`, the size of the workflows before the phase `KEPT`."""
+    kept_bytes: int = 0
+
+
+class Workflow(msgspec.Struct, array_like=True):
+    """The state of a workflow."""
+
+    id: str
+    number: int
+    home: int
+    queues: list[str]
+    """Its own queue first, and then the other queues of its steps."""
+    name: str
+    size: int
+    """The number of its nodes, of which `uploaded` are stored."""
+    created_ms: int
+    steps: list[int]
+    """The number of steps in each `NodeState`."""
+    phase: Phase = Phase.UPLOADING
+    uploaded: int = 0
+    cursor: int = NO_NODE
+    """The chain or group of the next node to be uploaded, or the next node of a sweep."""
+    bytes: int = 0
+    """The size of its chunks."""
+    ending: Ending | None = None
+    """The final status, which was decided at `ended_ms`. Parallel steps may still be running."""
+    ended_ms: int = 0
+    cause: int = NO_NODE
+    """The step whose failure decided the final status."""
+    is_cancelled: bool = False
+    expires_ms: int = 0
+    """When it is deleted, in the phases `UPLOADING` and `KEPT`."""
+    due_ms: int = 0
+    """The due time of its timer; 0 if it has none."""
+
+    @property
+    def status(self) -> Status:
+        """The status that clients see."""
+        if self.ending is not None:
+            return self.ending
+        if self.phase is Phase.UPLOADING:
+            return "uploading"
+        return "failed" if self.steps[NodeState.DEAD] else "running"
+
+
+class Node(msgspec.Struct, array_like=True):
+    """A step, a chain or a group. Its descendants have the numbers between its own and `end`."""
+
+    number: int
+    kind: Kind
+    end: int
+    parent: int = NO_NODE
+    depth: int = 0
+    source: int = NO_NODE
+    """The node whose result is its input."""
+    is_final: bool = True
+    """Whether its result is part of the workflow's."""
+    is_tolerated: bool = False
+    """Whether it is inside a group that allows failures."""
+    state: NodeState = NodeState.WAITING
+    cause: int = NO_NODE
+    """The step that makes it fail."""
+    # Chains and groups:
+    allows_failures: bool = False
+    members: int = 0
+    last_member: int = NO_NODE
+    next_member: int = NO_NODE
+    ended_members: int = 0
+    # Steps:
+    name: str = ""
+    options: Options | None = None
+    """Kept until it is enqueued."""
+    queue: str = ""
+    queue_number: int = 0
+    message_id: int = 0
+    """With the two fields above, the last place of its message. `queue_number` is 0 unless it is still there."""
+    reason: str = ""
+
+
+decode_home = msgspec.msgpack.Decoder(Home).decode
+decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
+decode_node = msgspec.msgpack.Decoder(Node).decode
+
+
+def home_key(queue: str) -> bytes:
+    """Key of a queue's `Home`."""
+    return HOMES + queue.encode()
+
+
+def listing_prefix(home: int, status: Status | None = None) -> bytes:
+    """Prefix of the index of a home's workflows, or of those with one status."""
+    return b"Cl" + u32(home) + (b"" if status is None else bytes([STATUSES.index(status)]))
+
+
+def id_key(workflow_id: str) -> bytes:
+    """Key of a workflow's number."""
+    return b"Ci" + workflow_id.encode()
+
+
+def workflow_key(number: int) -> bytes:
+    """Key of a workflow."""
+    return b"Cw" + u32(number)
+
+
+def node_key(number: int, node: int) -> bytes:
+    """Key of a node."""
+    return b"Cn" + u32(number) + u32(node)
+
+
+def agenda_prefix(number: int) -> bytes:
+    """Prefix of a workflow's agenda."""
+    return b"Ca" + u32(number)
+
+
+def failures_prefix(number: int) -> bytes:
+    """Prefix of the index of a workflow's dead and failed steps."""
+    return b"Cf" + u32(number)
+
+
+def blocked_prefix(queue: str) -> bytes:
+    """Prefix of the index of the steps that wait for a queue."""
+    return b"Cb" + queue.encode() + b"\xff"

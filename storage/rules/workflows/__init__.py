@@ -1,0 +1,1 @@
+"""The rules of workflows. `docs/internals/workflows.md` explains the design."""

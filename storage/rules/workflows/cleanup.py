@@ -1,0 +1,77 @@
+"""The two sweeps over a workflow's nodes: one when it has finished or was cancelled, and one that deletes it."""
+
+from __future__ import annotations
+
+from trimaran.storage import keys
+from trimaran.storage.limits import HISTORY_MS, WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN
+from trimaran.storage.operations.messages import CancelMessage
+from trimaran.storage.records.workflows import NodeState, Phase, home_key, listing_prefix, node_key
+from trimaran.storage.rules.messages import cancel_message
+from trimaran.storage.rules.workflows import contents
+from trimaran.storage.work import usage
+from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.workflows import OpenWorkflow, find_home, read_workflow
+
+
+def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
+    """Enter the phase `CLOSING` or `DELETING`, unless the workflow has reached it."""
+    if workflow.record.phase < phase:
+        workflow.record.phase, workflow.record.cursor = phase, 0
+
+
+def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
+    """Close the next node. After a failed step all results stay, because its dead letter may still be retried."""
+    record = workflow.record
+    node = workflow.node(record.cursor)
+    record.cursor += 1
+    keeps_result = not record.is_cancelled and (node.is_final or record.steps[NodeState.FAILED])
+    if not (node.state is NodeState.SUCCEEDED and keeps_result):
+        contents.discard(workflow, node)
+    if node.state < NodeState.SUCCEEDED:
+        workflow.put(node, NodeState.CANCELLED)
+    if record.is_cancelled:
+        workflow.unschedule(node)
+        if node.queue_number:
+            queue, node.queue_number = work.queue_by_number(node.queue_number), 0
+            workflow.put(node)  # first, so that the removal does not open the workflow again
+            if queue is not None:
+                cancel_message(work, CancelMessage(queue.name, node.message_id))
+    if record.cursor == record.uploaded:
+        record.phase, record.expires_ms = Phase.KEPT, work.now_ms + _kept_ms(work, record.queues[0], record.bytes)
+
+
+def _kept_ms(work: UnitOfWork, name: str, size: int) -> int:
+    queue, home = work.queue(name), find_home(work.state, name)
+    assert queue is not None, "a workflow stops when its queue is deleted"
+    assert home is not None, "a queue with a workflow has a home"
+    kept_ms = queue.settings.history_ms or HISTORY_MS
+    return min(kept_ms, WORKFLOW_KEPT_MS_MIN) if size and home.kept_bytes + size > WORKFLOW_KEPT_BYTES_MAX else kept_ms
+
+
+def delete_next(workflow: OpenWorkflow) -> None:
+    """Delete the next node. If its message still exists, that becomes an ordinary message."""
+    node = workflow.node(workflow.record.cursor)
+    workflow.record.cursor += 1
+    contents.discard(workflow, node)
+    workflow.unindex(node)
+    workflow.unschedule(node)
+    workflow.work.state.delete(node_key(workflow.record.number, node.number))
+
+
+def queue_deleted(work: UnitOfWork, name: str) -> None:
+    """Stop the workflows that belong to a queue at once. A timer deletes them."""
+    if (home := find_home(work.state, name)) is not None:
+        work.state.delete(home_key(name))
+        usage.count_bytes(work, name, home.owner, -home.bytes, -home.nodes)
+        work.set_timer(work.now_ms, keys.TIMER_WORKFLOW_HOME, keys.u32(home.number))
+
+
+def home_due(work: UnitOfWork, home: int, steps_max: int) -> int:
+    """Begin to delete the workflows of a deleted queue. Returns the steps done."""
+    for steps in range(steps_max):
+        if (found := work.state.first(listing_prefix(home))) is None:
+            return steps
+        with OpenWorkflow(work, read_workflow(work.state, keys.read_u32(found[0][-4:]))) as workflow:
+            begin_sweep(workflow, Phase.DELETING)
+    work.set_timer(work.now_ms, keys.TIMER_WORKFLOW_HOME, keys.u32(home))
+    return steps_max

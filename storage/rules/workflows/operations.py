@@ -1,0 +1,110 @@
+"""Applies the operations of workflows."""
+
+from __future__ import annotations
+
+from trimaran.storage.levels import WORKFLOWS_LEVEL
+from trimaran.storage.limits import WORKFLOW_RESULT_BYTES_MAX, WORKFLOW_RESULT_QUOTA_FACTOR
+from trimaran.storage.operations.command import Done
+from trimaran.storage.operations.entry import Outcome
+from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, STALE_RECEIPT, WORKFLOW_NOT_FOUND, Refused
+from trimaran.storage.operations.settle import Settled
+from trimaran.storage.operations.workflows.commands import (
+    CancelWorkflow,
+    CompleteStep,
+    UploadWorkflow,
+    WorkflowOperation,
+)
+from trimaran.storage.records import Queue
+from trimaran.storage.records.workflows import Node, Phase, Workflow
+from trimaran.storage.rules.batches import EntryBlock, ParsedBlock, read_block
+from trimaran.storage.rules.settle import settle
+from trimaran.storage.rules.shards.links import link
+from trimaran.storage.rules.workflows import cleanup, contents, enqueuing, progress
+from trimaran.storage.rules.workflows.upload import upload
+from trimaran.storage.work import forwards, usage
+from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.workflow_steps import find_step
+from trimaran.storage.work.workflows import OpenWorkflow, find_workflow_through, home_of
+
+
+def apply(work: UnitOfWork, operation: WorkflowOperation, bodies: EntryBlock) -> Outcome:
+    """Upload or cancel a workflow, or complete a step."""
+    if work.level < WORKFLOWS_LEVEL:
+        return Refused(MALFORMED)
+    match operation:
+        case UploadWorkflow():
+            outcome = upload(work, operation, bodies)
+            if not isinstance(outcome, Refused):
+                for name in operation.resource_names[1:]:
+                    link(work, (operation.queue, name))
+            return outcome
+        case CompleteStep():
+            return _complete(work, operation, bodies)
+        case CancelWorkflow():
+            return _cancel(work, operation)
+
+
+def _cancel(work: UnitOfWork, operation: CancelWorkflow) -> Done | Refused:
+    record = find_workflow_through(work.state, work.ownership, operation.queue, operation.workflow)
+    if record is None:
+        return Refused(WORKFLOW_NOT_FOUND)
+    if record.phase <= Phase.RUNNING:
+        with OpenWorkflow(work, record) as workflow:
+            record.is_cancelled = True
+            workflow.decide("cancelled")
+            cleanup.begin_sweep(workflow, Phase.CLOSING)
+            progress.advance(work, workflow)
+    return Done()
+
+
+def _complete(work: UnitOfWork, operation: CompleteStep, bodies: EntryBlock) -> Done | Refused:
+    if (queue := work.queue(operation.queue)) is None:
+        return Refused(QUEUE_NOT_FOUND)
+    result = read_block(bodies, 1) if operation.has_result else None
+    if operation.has_result and (result is None or result.sizes[0] > WORKFLOW_RESULT_BYTES_MAX):
+        return Refused(MALFORMED)
+    found = _find_step(work, queue, operation)
+    if found is not None and (workflow := OpenWorkflow(work, found[0])).awaits(found[1]):
+        with workflow:
+            refused = _check_quota(work, workflow, result) or _succeed(work, workflow, found[1], operation, result)
+    else:
+        refused = _ack(work, operation)
+    if refused is not None:
+        return refused
+    enqueuing.unblock(work, queue.name, 2 * enqueuing.STEP_COST)
+    return Done()
+
+
+def _find_step(work: UnitOfWork, queue: Queue, operation: CompleteStep) -> tuple[Workflow, Node] | None:
+    """Find the step of a receipt, also if its message has moved to a dead-letter queue since."""
+    message_id = operation.message_id
+    queue, message_id = forwards.follow(work, queue, operation.token, message_id) or (queue, message_id)
+    chunk = work.find_chunk(queue, message_id)
+    return None if chunk is None else find_step(work.state, queue.number, message_id, chunk.record)
+
+
+def _check_quota(work: UnitOfWork, workflow: OpenWorkflow, result: ParsedBlock | None) -> Refused | None:
+    if result is None or not work.shard.quotas or (home := home_of(work.state, workflow.record)) is None:
+        return None
+    name = workflow.record.queues[0]
+    return usage.refuse_bytes(work, name, home.owner, result.sizes[0], 0, factor=WORKFLOW_RESULT_QUOTA_FACTOR)
+
+
+def _succeed(
+    work: UnitOfWork, workflow: OpenWorkflow, step: Node, operation: CompleteStep, result: ParsedBlock | None
+) -> Refused | None:
+    queue_number, step.queue_number = step.queue_number, 0
+    workflow.put(step)  # first, so that the ack does not end the step
+    if (refused := _ack(work, operation)) is not None:
+        step.queue_number = queue_number
+        workflow.put(step)
+        return refused
+    if result is not None:
+        contents.hold(workflow, step, result, 0)
+    workflow.end_node(step)
+    progress.advance(work, workflow)
+    return None
+
+
+def _ack(work: UnitOfWork, operation: CompleteStep) -> Refused | None:
+    return None if settle(work, operation.ack) == Settled([]) else Refused(STALE_RECEIPT)

@@ -1,0 +1,227 @@
+"""Open workflows, which keep their indexes, their quota usage and their timer consistent:
+
+    with OpenWorkflow(work, record) as workflow:
+        …  # change workflow.record and its nodes
+
+Nothing is cached, so a workflow must not be open twice at the same time.
+"""
+
+from __future__ import annotations
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
+from trimaran.storage.keys import PRESENT, u32
+from trimaran.storage.placement import Ownership
+from trimaran.storage.records import workflows as stored
+from trimaran.storage.records.workflows import NO_NODE, Ending, Home, Node, NodeState, Phase, Workflow
+from trimaran.storage.work import usage
+from trimaran.storage.work.interfaces import Work
+
+
+def find_home(state: State, queue: str) -> Home | None:
+    """Return the totals of a queue's workflows, or None if it has none."""
+    found = state.get(stored.home_key(queue))
+    return None if found is None else stored.decode_home(found)
+
+
+def home_of(state: State, workflow: Workflow) -> Home | None:
+    """Return a workflow's home, or None if its queue has been deleted."""
+    home = find_home(state, workflow.queues[0])
+    return home if home is not None and home.number == workflow.home else None
+
+
+def read_workflow(state: State, number: int) -> Workflow:
+    """Return a workflow that an index or a timer refers to."""
+    found = state.get(stored.workflow_key(number))
+    assert found is not None, f"workflow {number} is indexed but missing"
+    return stored.decode_workflow(found)
+
+
+def find_workflow(state: State, workflow_id: str) -> Workflow | None:
+    """Return the workflow with this id, or None."""
+    number = state.get(stored.id_key(workflow_id))
+    workflow = None if number is None else read_workflow(state, keys.read_u32(number))
+    return workflow if workflow is not None and home_of(state, workflow) is not None else None
+
+
+def find_workflow_through(state: State, ownership: Ownership | None, queue: str, workflow_id: str) -> Workflow | None:
+    """Return a workflow if `queue` is one of its queues, unless it is a copy that a split has left behind."""
+    workflow = find_workflow(state, workflow_id)
+    if workflow is None or queue not in workflow.queues:
+        return None
+    return workflow if ownership is None or ownership.owns(workflow.queues[0]) == ownership.owns(queue) else None
+
+
+def find_content(state: State, workflow: Workflow, step: Node) -> records.Chunk | None:
+    """Return the chunk of a step's message or result, if the workflow holds one."""
+    found = state.get(keys.chunk_key(workflow.number, step.number))
+    return None if found is None else records.decode_chunk(found)
+
+
+def read_node(state: State, workflow: Workflow, number: int) -> Node:
+    """Return a node that has been uploaded."""
+    found = state.get(stored.node_key(workflow.number, number))
+    assert found is not None, f"node {number} of workflow {workflow.number} is missing"
+    return stored.decode_node(found)
+
+
+def waiter_id(workflow: Workflow) -> int:
+    """Return the number that stands for a workflow in `UnitOfWork.ended`. No message has a negative id."""
+    return -workflow.number
+
+
+class OpenWorkflow:
+    """A workflow that an entry is modifying. See the module docstring."""
+
+    def __init__(self, work: Work, record: Workflow, *, is_new: bool = False) -> None:
+        self.work, self.record = work, record
+        self._listed = None if is_new else self._listing_key()
+        self._counted = (0, 0, 0, 0) if is_new else self._share()
+
+    def __enter__(self) -> OpenWorkflow:
+        return self
+
+    def __exit__(self, error: object, _: object, __: object) -> None:
+        if error is not None:
+            return
+        self._update_listing()
+        self._update_home()
+        self._update_timer()
+        key = stored.workflow_key(self.record.number)
+        if self.is_deleted:
+            self.work.state.delete(key)
+        else:
+            self.work.state.put(key, records.encode(self.record))
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether its last node has been deleted."""
+        return self.record.phase is Phase.DELETING and self.record.cursor == self.record.uploaded
+
+    def node(self, number: int) -> Node:
+        """Read a node. Call `put` after a change."""
+        return read_node(self.work.state, self.record, number)
+
+    def put(self, node: Node, state: NodeState | None = None) -> None:
+        """Write a node, optionally with a new state."""
+        if state is not None and node.kind == "step":
+            self.unindex(node)
+            self.record.steps[node.state] -= 1
+            self.record.steps[state] += 1
+            if (key := self._index_key(node, state)) is not None:
+                self.work.state.put(key, PRESENT)
+        if state is not None:
+            node.state = state
+        self.work.state.put(stored.node_key(self.record.number, node.number), records.encode(node))
+
+    def unindex(self, node: Node) -> None:
+        """Remove a step from the index that its state has, if any."""
+        if (key := self._index_key(node, node.state)) is not None:
+            self.work.state.delete(key)
+
+    def _index_key(self, node: Node, state: NodeState) -> bytes | None:
+        if state is NodeState.BLOCKED:
+            return stored.blocked_prefix(node.queue) + u32(self.record.number) + u32(node.number)
+        if state in (NodeState.DEAD, NodeState.FAILED):
+            return stored.failures_prefix(self.record.number) + bytes([state]) + u32(node.number)
+        return None
+
+    def awaits(self, step: Node) -> bool:
+        """Whether the outcome of an enqueued step still matters."""
+        return self.record.phase is Phase.RUNNING and step.state < NodeState.SUCCEEDED
+
+    def end_node(self, node: Node) -> None:
+        """End a node, which has failed if it has a `cause`."""
+        self.put(node, NodeState.SUCCEEDED if node.cause == NO_NODE else NodeState.FAILED)
+        self.schedule(node)
+
+    def fail_step(self, step: Node, ending: Ending, reason: str) -> None:
+        """End a step without a result. Unless a group tolerates that, the workflow gets the status `ending`."""
+        step.cause, step.reason = step.number, reason
+        self.end_node(step)
+        if not step.is_tolerated:
+            self.decide(ending, step.number)
+
+    def decide(self, ending: Ending, cause: int = NO_NODE) -> None:
+        """Set the final status, unless there is one."""
+        record = self.record
+        if record.ending is None:
+            record.ending, record.ended_ms, record.cause = ending, self.work.now_ms, cause
+
+    # --- the agenda ---
+
+    def schedule(self, node: Node) -> None:
+        """Add a node to the agenda."""
+        self.work.state.put(stored.agenda_prefix(self.record.number) + u32(node.number), PRESENT)
+
+    def unschedule(self, node: Node) -> None:
+        """Remove a node from the agenda."""
+        self.work.state.delete(stored.agenda_prefix(self.record.number) + u32(node.number))
+
+    def next_scheduled(self) -> int | None:
+        """Return the highest node of the agenda, so that a nested member starts before the next member does."""
+        found = self.work.state.floor(stored.agenda_prefix(self.record.number), u32(self.record.size))
+        return None if found is None else keys.read_u32(found[0][-4:])
+
+    # --- derived state ---
+
+    def _listing_key(self) -> bytes | None:
+        record = self.record
+        if record.phase is Phase.DELETING:
+            return None
+        return stored.listing_prefix(record.home, record.status) + u32(record.number)
+
+    def _update_listing(self) -> None:
+        state, record, key = self.work.state, self.record, self._listing_key()
+        if key == self._listed:
+            return
+        id_key = stored.id_key(record.id)
+        if self._listed is None:
+            state.put(id_key, u32(record.number))
+        else:
+            state.delete(self._listed)
+        if key is not None:
+            state.put(key, PRESENT)
+        elif state.get(id_key) == u32(record.number):  # the id has been free since the deletion of its queue
+            state.delete(id_key)
+        for queue in record.queues:
+            self.work.ended.setdefault(queue, []).append(range(waiter_id(record), waiter_id(record) + 1))
+
+    def _share(self) -> tuple[int, int, int, int]:
+        """Return the workflow's part of the totals in `Home`."""
+        record = self.record
+        if record.phase < Phase.KEPT:
+            return 1, record.uploaded, record.bytes, 0
+        return (1, 0, 0, record.bytes) if record.phase is Phase.KEPT else (0, 0, 0, 0)
+
+    def _update_home(self) -> None:
+        work, queue, share = self.work, self.record.queues[0], self._share()
+        if share == self._counted or (home := home_of(work.state, self.record)) is None:
+            return
+        workflows, nodes, size, kept = (after - before for after, before in zip(share, self._counted, strict=True))
+        home.workflows += workflows
+        home.nodes += nodes
+        home.bytes += size
+        home.kept_bytes += kept
+        if work.shard.quotas:
+            usage.count_bytes(work, queue, home.owner, size, nodes)
+        if home.workflows:
+            work.state.put(stored.home_key(queue), records.encode(home))
+        else:
+            work.state.delete(stored.home_key(queue))
+
+    def _update_timer(self) -> None:
+        work, record = self.work, self.record
+        if record.phase in (Phase.UPLOADING, Phase.KEPT):
+            due_ms = record.expires_ms
+        elif self.is_deleted or (record.phase is Phase.RUNNING and self.next_scheduled() is None):
+            due_ms = 0
+        else:  # a timer that is already due keeps its place among the others
+            due_ms = min(record.due_ms or work.now_ms, work.now_ms) or 1
+        if due_ms != record.due_ms:
+            subject = u32(record.home) + u32(record.number)
+            if record.due_ms:
+                work.cancel_timer(record.due_ms, keys.TIMER_WORKFLOW, subject)
+            if due_ms:
+                work.set_timer(due_ms, keys.TIMER_WORKFLOW, subject)
+            record.due_ms = due_ms
