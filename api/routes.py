@@ -28,6 +28,7 @@ from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, browse, flow, holders, problems, search
 from trimaran.api.stream import endpoint as stream_endpoint
+from trimaran.api.workflows import results, state, upload
 from trimaran.storage.rights import Right
 
 ROUTES: tuple[Route, ...] = (
@@ -38,6 +39,9 @@ ROUTES: tuple[Route, ...] = (
     *messages.ROUTES,
     *queues.ROUTES,
     *transactions.ROUTES,
+    *results.ROUTES,
+    *upload.ROUTES,
+    *state.ROUTES,
     *redrive.ROUTES,
     *publish.ROUTES,
     *topics.ROUTES,

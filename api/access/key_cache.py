@@ -22,6 +22,7 @@ from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.workflows.queries import GetWorkflow
 
 REFETCH_INTERVAL_S = 0.2
 """Shortest interval between refetches for unknown key ids. An unknown key may have been created a moment ago, so its
@@ -93,7 +94,7 @@ class KeyCache:
         inner = operation.operation if isinstance(operation, Keyed) else operation
         if (
             grant.key is None
-            or not isinstance(inner, Receive | AwaitCompletion)
+            or not isinstance(inner, (Receive, AwaitCompletion, GetWorkflow))
             or self._client.shard_0.access_index() is None
         ):
             return False

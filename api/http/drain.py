@@ -20,8 +20,9 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.workflows.queries import GetWorkflow
 
-_W = TypeVar("_W", Receive, AwaitCompletion)
+_W = TypeVar("_W", Receive, AwaitCompletion, GetWorkflow)
 
 LINGER_S = 0.25
 """How long an idle connection stays open at shutdown, so that a request already on its way is not cut off."""

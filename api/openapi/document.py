@@ -20,6 +20,7 @@ from trimaran.api.openapi.examples import EXAMPLES, Example
 from trimaran.api.openapi.route import CONSISTENCY, Parameter, Route
 from trimaran.api.openapi.schemas import schemas
 from trimaran.storage.limits import CONSUMER_BYTES_MAX
+from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import KEY_ID
@@ -36,6 +37,7 @@ _IN_PATH: dict[str, dict[str, Any]] = {
     "topic": msgspec.json.schema(TopicName),
     "message_id": _NUMBER,
     "task": _NUMBER,
+    "workflow": {"type": "string", "pattern": f"^{WORKFLOW_ID.pattern}$"},
     "producer": _CLIENT_ID,
     "consumer": _CLIENT_ID,
     "schedule": {"type": "string", "pattern": f"^{SCHEDULE_NAME.pattern}$"},

@@ -358,6 +358,22 @@ EXAMPLES: tuple[Example, ...] = (
     Example("GET /v1/consumers/worker%201"),
     Example("DELETE /v1/consumers/worker%201", None, 204),
     Example("DELETE /v1/producers/shop", None, 204),
+    # --- workflows ----------------------------------------------------------------------------------------------------
+    Example("PUT /v1/queues/images", {}, 201),
+    Example(
+        "POST /v1/queues/images/workflows/w7",
+        {"nodes": [{"chain": 2}, {"message": {"body": "download"}}, {"message": {"body": "resize"}}]},
+        response={"uploaded": 3, "nodes": 3},
+    ),
+    Example("POST /v1/queues/images/receive", {}, key="a1"),
+    Example("POST /v1/queues/images/complete", {"receipt": "152ced1f87fe97ce51", "result": "sloop.png"}, 204),
+    Example("POST /v1/queues/images/receive", {}, key="a2"),
+    Example("GET /v1/queues/images/messages/2/input", response={"items": [{"result": "sloop.png"}]}),
+    Example("POST /v1/queues/images/complete", {"receipt": "142824652cd5494c52", "result": "small.png"}, 204),
+    Example("GET /v1/queues/images/workflows?status=succeeded"),
+    Example("GET /v1/queues/images/workflows/w7?wait_ms=1000"),
+    Example("GET /v1/queues/images/workflows/w7/result", response={"items": [{"result": "small.png"}]}),
+    Example("POST /v1/queues/images/workflows/w7/cancel", status=204),
     # --- the simple API -----------------------------------------------------------------------------------------------
     Example("POST /send_message", {"message": "Hello, world!"}, 201, {"message_id": 1, "timestamp": _AT}),
     Example(

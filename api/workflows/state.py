@@ -1,0 +1,152 @@
+"""Listing workflows, reading the state of one, and cancelling it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.rights import Grant
+from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.problem import SERVER, invalid
+from trimaran.api.http.request import choice, integer, queue_name, respond
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.submit import submit, submitter_of
+from trimaran.api.openapi.route import KEY, Route, in_query
+from trimaran.storage.limits import WAIT_MS_MAX
+from trimaran.storage.operations.workflows.commands import WORKFLOW_ID, CancelWorkflow
+from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, WorkflowInfo
+from trimaran.storage.queries.workflows import FAILURES_MAX, LIST_MAX
+from trimaran.storage.records.workflows import STATUSES, Node, Status, Workflow
+from trimaran.storage.rights import Need, Right
+
+PATH = "/v1/queues/{queue}/workflows/{workflow}"
+START_MAX = 2**32 - 1
+START = in_query("start", {"type": "integer", "minimum": 0, "maximum": START_MAX}, "The previous page's `next`.")
+Next = Annotated[int, describe("Present if there is another page: pass it as `start`.")]
+
+
+class StepCountsOut(msgspec.Struct):
+    """The number of a workflow's steps, and how many are in each state."""
+
+    total: Count
+    waiting: Annotated[int, describe("Not enqueued yet.")]
+    blocked: Annotated[int, describe("Due, but their queue is full or missing.")]
+    enqueued: Annotated[int, describe("Ready, delayed or leased.")]
+    dead: Annotated[int, describe("Dead letters. The workflow continues when they are retried.")]
+    succeeded: Count
+    failed: Annotated[int, describe("Removed without an ack, or dead-lettered in a group that allows failures.")]
+    cancelled: Annotated[int, describe("The workflow has ended without them.")]
+
+
+class FailedStepOut(msgspec.Struct):
+    """A step that is dead or has failed. Its last place is omitted if the access key does not cover that queue."""
+
+    node: Count
+    name: str
+    reason: str
+    removed: Annotated[bool, describe("Whether the step has no message any more, so that it cannot be retried.")]
+    tolerated: Annotated[bool, describe("Whether it is in a group that allows failures.")]
+    queue: str | UnsetType = UNSET
+    message_id: Id | UnsetType = UNSET
+
+
+class WorkflowSummaryOut(msgspec.Struct):
+    """A workflow and its progress."""
+
+    workflow: str
+    name: str
+    queues: Annotated[list[str], describe("The queue that it belongs to, and then the other queues of its steps.")]
+    status: Status
+    steps: StepCountsOut
+    created: Time
+    ended: Annotated[Time | None, describe("When the status became final. Until then, `failed` can be resumed.")]
+
+
+class WorkflowOut(WorkflowSummaryOut):
+    """A workflow, with the causes of a failure or a delay."""
+
+    failures: Annotated[list[FailedStepOut], describe(f"At most {FAILURES_MAX}. The cause of the status is first.")]
+    blocked_by: Annotated[list[str], describe("The queues of the blocked steps.")]
+
+
+class WorkflowsOut(msgspec.Struct):
+    """A page of workflows, newest first."""
+
+    workflows: list[WorkflowSummaryOut]
+    next: Next | UnsetType = UNSET
+
+
+async def list_workflows(request: web.Request) -> web.Response:
+    """List the workflows that belong to a queue. Those with a queue that the access key does not cover are omitted."""
+    wanted = choice(request, "status", "any", *STATUSES)
+    status = next((each for each in STATUSES if each == wanted), None)
+    limit, start = integer(request, "limit", 100, 1, LIST_MAX), integer(request, "start", START_MAX, 0, START_MAX)
+    page = (await submit(request, ListWorkflows(queue_name(request), limit, status, start))).outcome
+    visible = [_summary(each) for each in page.workflows if all(map(request[GRANT].sees, each.queues))]
+    return respond(request, WorkflowsOut(visible, UNSET if page.resume is None else page.resume))
+
+
+async def get_workflow(request: web.Request) -> web.Response:
+    """Return the state of a workflow, optionally after waiting until it has ended or failed."""
+    found = await find_authorized(request, Right.LOOK, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
+    failures = [failed_step(each, request[GRANT]) for each in found.failures]
+    summary = msgspec.structs.asdict(_summary(found.workflow))
+    return respond(request, WorkflowOut(**summary, failures=failures, blocked_by=found.blocking))
+
+
+async def cancel_workflow(request: web.Request) -> web.Response:
+    """Cancel a workflow, and remove its steps from all queues. This does nothing if it has finished."""
+    await find_authorized(request, Right.MANAGE)
+    await submit(request, CancelWorkflow(queue_name(request), workflow_id(request)), is_counted=True)
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+def workflow_id(request: web.Request) -> str:
+    """Return the validated id in the path. Raises `Problem`."""
+    text = request.match_info["workflow"]
+    if not WORKFLOW_ID.fullmatch(text):
+        raise invalid("workflow", "this is not a valid workflow id", "Use 1 to 64 of A-Z a-z 0-9 _ -.", 64)
+    return text
+
+
+async def find_authorized(request: web.Request, right: Right, wait_ms: int = 0) -> WorkflowInfo:
+    """Return the workflow in the path. Raises `Problem` unless the client has `right` on all its queues."""
+    query = GetWorkflow(queue_name(request), workflow_id(request), wait_ms)
+    found: WorkflowInfo = (await request.config_dict[DRAIN].poll(query, partial(submit, request))).outcome
+    submitter = submitter_of(request)
+    for name in found.workflow.queues:
+        submitter.require(Need(right, name))
+    return found
+
+
+def failed_step(step: Node, grant: Grant) -> FailedStepOut:
+    """Return a failed step as a response object."""
+    out = FailedStepOut(step.number, step.name, step.reason, not step.queue_number, step.is_tolerated)
+    if grant.sees(step.queue):
+        out.queue, out.message_id = step.queue, step.message_id or UNSET
+    return out
+
+
+def _summary(workflow: Workflow) -> WorkflowSummaryOut:
+    steps = StepCountsOut(sum(workflow.steps), *workflow.steps)
+    created, ended = timestamp(workflow.created_ms), timestamp(workflow.ended_ms) if workflow.ending else None
+    return WorkflowSummaryOut(workflow.id, workflow.name, workflow.queues, workflow.status, steps, created, ended)
+
+
+_LISTING = [
+    in_query("status", {"enum": ["any", *STATUSES], "default": "any"}),
+    in_query("limit", {"type": "integer", "minimum": 1, "maximum": LIST_MAX}, "The maximum page size."),
+    START,
+]
+_WAIT = in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "The longest time to wait.")
+ROUTES = (
+    Route("GET", "/v1/queues/{queue}/workflows", list_workflows, Right.LOOK, None, {200: WorkflowsOut}, _LISTING),
+    Route("GET", PATH, get_workflow, Right.LOOK, None, {200: WorkflowOut}, [_WAIT]),
+    Route("POST", PATH + "/cancel", cancel_workflow, Right.MANAGE, None, {204: None}, [KEY]),
+)

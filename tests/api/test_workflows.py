@@ -1,0 +1,90 @@
+"""The routes of workflows: validation, repeated uploads, and access rights."""
+
+import json
+import re
+
+import pytest
+
+from tests.api.fake_client import gateway
+from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import JSON, MSGPACK, ask, receipts
+from tests.client.pages import read_page
+
+PATH = "/v1/queues/jobs/workflows/w"
+STEP = {"message": {"body": ""}}
+
+
+@pytest.fixture
+async def node():
+    async with gateway() as opened:
+        for name in ("jobs", "images"):
+            await ask(opened, "PUT", f"/v1/queues/{name}", {})
+        yield opened
+
+
+@pytest.mark.parametrize("form", [JSON, MSGPACK])
+async def test_workflow_of_the_manual_runs_once_although_each_part_is_repeated(node, form):
+    nodes = json.loads(re.search(r"```json\n(.*?)```", read_page("workflows.md"), re.DOTALL)[1])["nodes"]
+    for first in (0, 0, 3, 0, 3):
+        assert (await ask(node, "POST", PATH, {"first": first, "nodes": nodes[first:][:3]}, form=form))["nodes"] == 5
+    urgent, other = await receipts(node, "images")
+    assert (await ask(node, "GET", PATH + "/result")).status == 409
+    await ask(node, "POST", "/v1/queues/images/nack", {"receipts": [urgent], "give_up": True, "reason": "blurred"})
+    for status in (204, 409):
+        completion = {"receipt": other, "result": ""}
+        assert (await ask(node, "POST", "/v1/queues/images/complete", completion, form=form)).status == status
+    group, first, second = (await ask(node, "GET", "/v1/queues/jobs/messages/1/input"))["items"]
+    assert (group, first, second["failure"]["reason"]) == ({"members": 2}, {"result": ""}, "blurred")
+    assert len(await receipts(node, "jobs")) == 1
+
+
+@pytest.mark.parametrize(
+    ("nodes", "field"),
+    [
+        ([], ""),
+        ([{}], "[0]"),
+        ([{"group": 0, "chain": 1}], "[0]"),
+        ([{"chain": 0}], "[0].chain"),
+        ([{"group": 0, "queue": "jobs"}], "[0]"),
+        ([STEP | {"allow_failures": True}], "[0].allow_failures"),
+        ([STEP | {"queue": "a/b"}], "[0].queue"),
+        ([STEP | {"name": "ü" * 101}], "[0].name"),
+        ([{"message": {"body": "", "key": "a"}}], "[0].message"),
+        ([STEP, STEP], "[1]"),
+        ([{"chain": 2}, STEP, {"group": 1}], "[2]"),
+    ],
+)
+async def test_workflow_with_an_invalid_node_is_not_stored(node, nodes, field):
+    response = await ask(node, "POST", PATH, {"nodes": nodes})
+    assert (response.status, response["field"], (await ask(node, "GET", PATH)).status) == (400, "$.nodes" + field, 404)
+
+
+@pytest.mark.parametrize(
+    ("role", "pattern", "allowed"),
+    [
+        ("monitor", "*", "list get"),
+        ("viewer", "*", "list get result input"),
+        ("producer", "*", "list get result upload"),
+        ("manager", "*", "list get result input upload cancel"),
+        ("manager", "jobs", "input"),
+    ],
+)
+async def test_workflow_needs_rights_on_all_its_queues(role, pattern, allowed):
+    async with keyed_gateway() as node:
+        for name in ("jobs", "images"):
+            await ask(node, "PUT", f"/v1/queues/{name}", {})
+        workflow = {"nodes": [{"group": 2}, STEP, STEP | {"queue": "images"}]}
+        await ask(node, "POST", PATH, workflow)
+        make_key(node, "A" * 20, "s" * 40, "admin")
+        make_key(node, "B" * 20, "s" * 40, role, pattern)
+        key = {"Authorization": basic("B" * 20, "s" * 40)}
+        found = ["list"] * len((await ask(node, "GET", "/v1/queues/jobs/workflows", **key))["workflows"])
+        for name, *request in [
+            ("get", "GET", PATH),
+            ("result", "GET", PATH + "/result"),
+            ("input", "GET", "/v1/queues/jobs/messages/1/input"),
+            ("upload", "POST", PATH, workflow),
+            ("cancel", "POST", PATH + "/cancel"),
+        ]:
+            found += [name] * ((await ask(node, *request, **key)).status != 403)
+        assert found == allowed.split()
