@@ -99,6 +99,7 @@ nav:
       - internals/shards.md
       - internals/storage.md
       - internals/queue-engine.md
+      - internals/workflow-engine.md
       - internals/backup.md
       - internals/security-model.md
       - internals/performance.md

@@ -12,6 +12,7 @@ from tests.outbox.shop import Shop, bodies, only_postgres, only_sqlite, running,
 from trimaran import Full, NotFound, TrimaranError, Unavailable
 from trimaran.outbox import Relay, sender
 from trimaran.outbox.relay import open_database
+from trimaran.tasks import App
 
 
 def numbers(count):
@@ -198,3 +199,26 @@ async def test_outbox_relay_waits_for_the_migration(database_url, client, caplog
         shop.send(["sloop"])
         await shop.until_rows(0)
     shop.engine.dispose()
+
+
+async def test_outbox_starts_a_workflow_with_its_last_part_and_parks_only_a_rejected_one(shop, client, monkeypatch):
+    monkeypatch.setattr("trimaran.tasks.workflows.plan.PART_NODES_MAX", 2)
+    app = App(queues={"small": {"body_bytes_max": 1024}})
+    echo = app.task(name="echo", queue="small")(lambda text: text)
+
+    def commit():
+        with shop.transaction() as outbox:
+            for texts in (["a", "x" * 1024, "a"], ["b"] * 3):
+                outbox.enqueue(app.group(map(echo.bind, texts)).then(echo.using(queue="last")))
+
+    async def state():
+        await Relay(shop.url, client.url).drain()
+        await client.advance_time(3600)
+        listed = (await client.request("GET", "/v1/queues/last/workflows"))["workflows"]
+        return shop.count(), [each["status"] for each in listed], len(await bodies(client, "small"))
+
+    await asyncio.to_thread(commit)
+    assert await state() == (2, ["running", "uploading"], 3)
+    await client.queue("small").create(body_bytes_max=2048)
+    shop.sql("UPDATE trimaran_outbox SET error = NULL")
+    assert await state() == (0, ["running", "running"], 6)

@@ -18,8 +18,8 @@ import pytest
 from tests.clients.test_celery import worker
 from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, eventually
 from tests.shards.cluster import ShardedCluster
+from trimaran import Conflict
 from trimaran.cluster.runtime.process import python
-from trimaran.tasks import TaskFailed
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 
@@ -135,9 +135,9 @@ async def test_task_worker_runs_through_a_balance_and_a_new_release_adds_schedul
             assert "ERROR" not in log.read_text()
 
             def run_across_shards() -> None:
-                module.app.chain(module.render.bind(1), module.notify).enqueue().result(timeout=WAIT_TIMEOUT_S)
+                module.app.chain(module.render.bind(1), module.notify).enqueue()
 
-            with pytest.raises(TaskFailed, match=r"the workflow cannot continue.*different shards"):
+            with pytest.raises(Conflict, match="different shards"):
                 await asyncio.to_thread(run_across_shards)
 
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.processes.nodes import eventually
+from tests.tasks.test_workflows import is_completion
 from trimaran import TooManyRequests, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import App, Worker
@@ -36,7 +37,9 @@ async def logged(caplog, text):
     await eventually(lambda: asyncio.to_thread(lambda: text in caplog.text), f"{text!r} is logged", TIMEOUT_S)
 
 
-async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_queue(shop, caplog, monkeypatch):
+async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_queue(
+    shop, caplog, monkeypatch, without_record
+):
     monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_MIN", 2)
     monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_PER_S", 0)
     await shop.second.using(delay=3600).aenqueue()
@@ -49,7 +52,7 @@ async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_que
 
 
 @pytest.mark.parametrize("limit", [1, 10], ids=["at the limit", "below the limit"])
-async def test_waiting_step_lets_its_worker_drain_its_own_queue(shop, caplog, monkeypatch, limit):
+async def test_waiting_step_lets_its_worker_drain_its_own_queue(shop, caplog, monkeypatch, limit, without_record):
     monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_MIN", limit)
     queue = shop.client.queue("tasks")
     blocker = await shop.second.using(queue="tasks", delay=3600).aenqueue()
@@ -65,7 +68,7 @@ async def test_waiting_step_lets_its_worker_drain_its_own_queue(shop, caplog, mo
 
 
 @pytest.mark.parametrize("how", ["cancel", "stop", "replace"])
-async def test_waiting_step_ends_without_using_an_attempt(shop, how, caplog):
+async def test_waiting_step_ends_without_using_an_attempt(shop, how, caplog, without_record):
     await shop.second.using(delay=3600).aenqueue()
     job = await shop.chain.aenqueue()
     await logged(caplog, "waits to continue its workflow")
@@ -80,12 +83,12 @@ async def test_waiting_step_ends_without_using_an_attempt(shop, how, caplog):
 
 
 @pytest.mark.parametrize("fault", ["rate limit", "outage", "lost response"])
-async def test_waiting_step_extends_its_lease_during_a_slow_refusal(shop, fault, monkeypatch, caplog):
+async def test_waiting_step_extends_its_lease_during_a_slow_refusal(shop, fault, monkeypatch, caplog, has_record):
     caplog.set_level("INFO", "trimaran")
     request, extended, faults = Nodes.request, asyncio.Event(), [fault]
 
     async def faulty(nodes, method, path, document=None, **options):
-        if path == "/v1/transactions" and document["acks"] and faults:
+        if is_completion(path, document) and faults:
             if faults.pop() == "lost response":
                 await request(nodes, method, path, document, **options)
             extended.clear()

@@ -449,7 +449,7 @@ async def test_import_error_of_the_application_has_a_traceback(work, file, sourc
 
 
 @extended
-async def test_waiting_step_in_a_task_process_frees_its_slot(work):
+async def test_waiting_step_in_a_task_process_frees_its_slot(work, without_record):
     queue = await work.client.queue("steady").create(messages_max=1)
     blocker = await unruly.quick.using(queue="steady", delay=3600).aenqueue()
     job = await unruly.app.chain(unruly.measures.bind("x"), unruly.quick.using(queue="steady")).aenqueue()

@@ -181,7 +181,7 @@ async def test_fork_after_enqueue_works_in_both_processes(cluster: Cluster, ledg
 
 @pytest.mark.extended
 async def test_workflow_steps_are_enqueued_once_while_workers_and_leaders_are_killed(
-    cluster: Cluster, ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, ledger: Ledger, monkeypatch: pytest.MonkeyPatch, has_record: bool
 ) -> None:
     app, quick = shop.app, shop.quick
     # Each kill may cost a step an attempt, so this process and the workers allow any number.

@@ -16,8 +16,8 @@ from trimaran import Conflict, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.tasks.signature import read_body
-from trimaran.tasks.workflows import builder, steps
-from trimaran.tasks.workflows.plan import CONTINUATION, PARK_MIN_S
+from trimaran.tasks.workflows.legacy import planner, steps
+from trimaran.tasks.workflows.legacy.messages import CONTINUATION, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
 
 
@@ -56,7 +56,7 @@ async def assert_cleans_up(client):
     assert [await client.queue(name).peek() for name in ("tasks", "maths")] == [[], []]
 
 
-def test_chain_passes_each_result_to_the_next_step():
+def test_chain_passes_each_result_to_the_next_step(has_record):
     app, t = shop()
 
     @app.task
@@ -78,9 +78,9 @@ def test_chain_passes_each_result_to_the_next_step():
 
 
 @pytest.mark.parametrize("size", [0, 1, 10, pytest.param(1000, marks=pytest.mark.extended)])
-async def test_group_calls_back_once_with_the_results_in_order(size, monkeypatch):
+async def test_group_calls_back_once_with_the_results_in_order(size, monkeypatch, has_record):
     if size < 1000:
-        monkeypatch.setattr(builder, "BRANCHES_MAX", 3)
+        monkeypatch.setattr(planner, "BRANCHES_MAX", 3)
     app, t = shop()
     async with InMemoryCluster(app) as client:
         group = app.group(t.add.bind(number, 0) for number in range(size))
@@ -91,7 +91,7 @@ async def test_group_calls_back_once_with_the_results_in_order(size, monkeypatch
         await assert_cleans_up(client)
 
 
-async def test_group_calls_back_once_if_all_arrivals_are_handled_at_the_same_time(monkeypatch):
+async def test_group_calls_back_once_if_all_arrivals_are_handled_at_the_same_time(monkeypatch, without_record):
     app, t = shop()
     arrive, barrier = steps._arrive, asyncio.Barrier(3)
 
@@ -106,17 +106,17 @@ async def test_group_calls_back_once_if_all_arrivals_are_handled_at_the_same_tim
         assert (await job.result(timeout=0), len(await client.enqueued(t.total))) == (3, 1)
 
 
-async def test_group_calls_back_once_if_an_arrival_is_redriven_while_it_completes(monkeypatch):
+async def test_group_calls_back_once_if_an_arrival_is_redriven_while_it_completes(monkeypatch, without_record):
     app, t = shop(dead_letter_queue="dead")
     arrive, commit, failed, completing = steps._arrive, steps.commit, [], []
 
-    async def after_a_redrive(app, message, *arguments, **options):
+    async def after_a_redrive(message, *arguments, **options):
         if not message.group.endswith("/start"):
             completing.append(message.id)
             if len(completing) == 1:  # The continuation gets the highest id, and completes the group first.
                 await client.advance_time(PARK_MIN_S)
                 await eventually(is_completed, "the callback has run")
-        await commit(app, message, *arguments, **options)
+        await commit(message, *arguments, **options)
 
     async def is_completed():
         await client.queue("dead").redrive()
@@ -139,7 +139,7 @@ async def test_group_calls_back_once_if_an_arrival_is_redriven_while_it_complete
         await assert_cleans_up(client)
 
 
-async def test_workflows_nest():
+async def test_workflows_nest(has_record):
     app, t = shop()
     inner = app.group([t.add.bind(PREVIOUS, 1), t.add.bind(PREVIOUS, 2)]).then(t.total)
     both = app.group([app.chain(t.total, t.same), t.same, app.chain(app.group([]), app.group([]))])
@@ -150,14 +150,15 @@ async def test_workflows_nest():
 
 
 @pytest.mark.parametrize("dead_letter_queue", [None, "dead"])
-async def test_group_waits_for_a_dead_member_until_it_is_redriven(dead_letter_queue):
+async def test_group_waits_for_a_dead_member_until_it_is_redriven(dead_letter_queue, has_record):
     app, t = shop(dead_letter_queue=dead_letter_queue)
     t.broken.add(2)
     async with InMemoryCluster(app) as client:
         await client.queue("dead").create()
         members = [t.same.bind(1), app.chain(t.same.bind(2), t.same), t.same.bind(3)]
         job = await app.group(members).then(t.total).aenqueue()
-        with pytest.raises(TaskFailed, match=r"job \d+ of tasks: 2 is broken"):
+        place = (has_record and dead_letter_queue) or "tasks"
+        with pytest.raises(TaskFailed, match=rf"job \d+ of {place}: 2 is broken"):
             await job.result(timeout=20)
         await client.run_until_idle(delayed=True)
         assert await job.status() == "failed"
@@ -177,7 +178,7 @@ async def test_group_waits_for_a_dead_member_until_it_is_redriven(dead_letter_qu
     [{"fifo": True}, {"dedup_window": 60, "dedup_by": "content"}, {"concurrency_max": 1, "history": 3600}],
     ids=lambda settings: next(iter(settings)),
 )
-async def test_group_completes_in_a_queue_with_special_settings(settings):
+async def test_group_completes_in_a_queue_with_special_settings(settings, has_record):
     app, t = shop(**settings)
     one = t.same.using(group="a").bind(1)
     async with InMemoryCluster(app) as client:
@@ -186,7 +187,7 @@ async def test_group_completes_in_a_queue_with_special_settings(settings):
         await assert_cleans_up(client)
 
 
-async def test_large_results_are_passed_on_or_end_the_workflow_once():
+async def test_large_results_are_passed_on_or_end_the_workflow_once(without_record):
     app, t = shop()
     length = app.task(name="length")(lambda value: len(value))
     large = app.group([t.text.bind(400_000)] * 3)
@@ -206,7 +207,7 @@ async def test_large_results_are_passed_on_or_end_the_workflow_once():
         assert (await client.queue("tasks").info())["dead"] == 2
 
 
-async def test_step_can_be_a_task_with_options():
+async def test_step_can_be_a_task_with_options(has_record):
     app, t = shop()
     where = app.task(name="where")(lambda: current_task().queue).using(queue="maths")
     urgent = t.same.using(priority=9)
@@ -215,7 +216,7 @@ async def test_step_can_be_a_task_with_options():
         assert await job.result(timeout=20) == ["maths", "maths"]
 
 
-async def test_cancel_removes_every_message_of_a_workflow():
+async def test_cancel_removes_every_message_of_a_workflow(has_record):
     app, t = shop()
     async with InMemoryCluster(app) as client:
         job = await app.group([t.same.bind(1), t.add.using(delay=60).bind(1, 1)]).then(t.total).aenqueue()
@@ -237,7 +238,7 @@ def test_invalid_workflow_raises_and_enqueues_nothing():
             (lambda: app.chain(t.same.bind(1), t.add.bind(PREVIOUS, "2")), TypeError, "argument other"),
             (lambda: app.chain(t.same.using(key="a", unique=True).bind(1)), TypeError, "option key"),
             (lambda: app.chain(t.same.bind(1), t.same.using(dealy=1).bind(1)), TypeError, "option dealy"),
-            (lambda: app.group([t.same.bind("x" * 600_000)] * 2), TooLarge, None),
+            (lambda: app.group([t.same.bind("x" * size) for size in (600_000, 2**20)]), TooLarge, None),
             (lambda: app.workflow("7"), ValueError, "not the id of a workflow"),
         ):
             with pytest.raises(error, match=message):
@@ -245,13 +246,21 @@ def test_invalid_workflow_raises_and_enqueues_nothing():
         assert client.queue("tasks").peek() == []
 
 
-async def test_step_is_not_a_valid_call_for_a_worker_without_workflows():
+async def test_step_is_not_a_valid_call_for_a_worker_without_workflows(has_record):
     app, t = shop()
     async with InMemoryCluster(app, worker=False) as client:
         await app.chain(t.same.bind(1), t.same).aenqueue()
         (message,) = await client.queue("tasks").peek()
     with pytest.raises(ValueError, match="no such parameter"):
         t.same.signature.read(read_body(message["body"]))
+
+
+def is_completion(path, document):
+    return path.endswith("/complete") or (path == "/v1/transactions" and document["acks"])
+
+
+TRANSITIONS = {True: 6, False: 8}
+"""The least number of requests that complete a message in `run_with_faults`, with and without a record."""
 
 
 async def run_with_faults(monkeypatch, choose_fault):
@@ -267,7 +276,7 @@ async def run_with_faults(monkeypatch, choose_fault):
 
     async def faulty(nodes, method, path, document=None, **options):
         nonlocal count
-        if path != "/v1/transactions" or not document["acks"]:
+        if not is_completion(path, document):
             return await request(nodes, method, path, document, **options)
         count += 1
         match fault := choose_fault(count):
@@ -276,7 +285,7 @@ async def run_with_faults(monkeypatch, choose_fault):
             case "worker dies after" | "outage after":
                 await request(nodes, method, path, document, **options)
             case "worker stalls":  # Its transaction arrives after the message was given to another worker.
-                stalled.append(document)
+                stalled.append((path, document))
             case _:
                 return await request(nodes, method, path, document, **options)
         if fault.startswith("worker"):  # A step would retry after `Unavailable`, which a dead worker cannot.
@@ -292,7 +301,7 @@ async def run_with_faults(monkeypatch, choose_fault):
                 await client.node.shard.advance_time(60, renewed=())  # The leases of the dead workers expire.
                 while stalled:
                     with suppress(Conflict):
-                        await request(client.nodes, "POST", "/v1/transactions", stalled.pop())
+                        await request(client.nodes, "POST", *stalled.pop())
         assert await job.result(timeout=0) == 5
         await assert_cleans_up(client)
     assert Counter(name for name, _ in set(t.runs)) == Counter(same=3, add=2, total=1)
@@ -313,22 +322,26 @@ FAULTS = ["worker dies before", "worker dies after", "worker stalls", "request i
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_each_step_is_enqueued_once_if_every_transition_fails_once(fault, monkeypatch):
+async def test_each_step_is_enqueued_once_if_every_transition_fails_once(fault, monkeypatch, has_record):
     count = await run_with_faults(
         monkeypatch, lambda number: fault if number % 2 or fault == "worker dies after" else None
     )
-    assert count >= 8
+    assert count >= TRANSITIONS[has_record]
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("position", range(1, 9))
-async def test_each_step_is_enqueued_once_if_one_transition_fails(fault, position, monkeypatch):
+@pytest.mark.parametrize(
+    ("has_record", "position"),
+    [(kind, 1 + each) for kind, count in TRANSITIONS.items() for each in range(count)],
+    indirect=["has_record"],
+)
+async def test_each_step_is_enqueued_once_if_one_transition_fails(fault, position, monkeypatch, has_record):
     assert await run_with_faults(monkeypatch, lambda number: fault if number == position else None) >= position
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(10))
-async def test_each_step_is_enqueued_once_under_random_faults(seed, monkeypatch):
+async def test_each_step_is_enqueued_once_under_random_faults(seed, monkeypatch, has_record):
     rng = random.Random(seed)
-    assert await run_with_faults(monkeypatch, lambda number: rng.choice([*FAULTS, None])) >= 8
+    assert await run_with_faults(monkeypatch, lambda number: rng.choice([*FAULTS, None])) >= TRANSITIONS[has_record]

@@ -16,6 +16,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
+from trimaran.tasks.workflows.jobs import parse_id
 
 T = TypeVar("T")
 H = TypeVar("H")
@@ -25,7 +26,7 @@ RESPONSE_S = 2.0
 
 
 class PendingRef(NamedTuple):
-    """Identifies a job, or the first message of a workflow if `task` is None. Without a `key`, it cannot be found."""
+    """Identifies a job, or a workflow if `task` is None. Without a `key`, it cannot be found."""
 
     app: App
     task: Task[Any, Any, Any] | None
@@ -39,14 +40,17 @@ class PendingRef(NamedTuple):
         return cls(cast(App, task.app), task, job_id, queue or task.queue, job_id)
 
     async def message_id(self, client: AsyncClient, until_s: float) -> int:
-        """Wait until the message is in the cluster. See `OutboxJob.relayed`."""
+        """Wait until the cluster has the job, and return its id, or 0 for a workflow. See `OutboxJob.relayed`."""
         if self.key is None:
             raise ValueError("a job with its own key or dedup_id has no handle: use a key, and queue.wait_for(key=…)")
         pause_s = POLL_MIN_S
         while True:
             with suppress(NotFound, Unavailable, TimeoutError):
                 async with asyncio.timeout(None if until_s == math.inf else max(RESPONSE_S, until_s - now_s())):
-                    return (await observe(client, self.queue, self.key)).id
+                    if self.task is not None:
+                        return (await observe(client, self.queue, self.key)).id
+                    if await parse_id(self.app, self.id).status(client) != "unknown":
+                        return 0
             if now_s() >= until_s:
                 raise TimeoutError(
                     f"job {self.id} has not been found in {self.queue}: check that its transaction has committed, and "

@@ -17,7 +17,9 @@ from trimaran.client.nodes import ENCODING_ERRORS
 
 FORMAT = 1
 ID_ATTRIBUTE = "outbox-id"
-DESTINATION = re.compile(f"(queues|topics)/{NAME.pattern}")
+DESTINATION = re.compile(f"(queues|topics|workflows)/{NAME.pattern}")
+WORKFLOWS = "workflows/"
+"""A row with such a destination is one request of an upload, and its group is the workflow's id."""
 ROW_BYTES_MAX = 8 * 1024 * 1024
 """The relay does not load a larger message. JSON can need six bytes for each byte of a body."""
 BODY_BYTES_MAX = 1024 * 1024
@@ -66,9 +68,7 @@ def to_row(
         ValueError: No queue would accept the message.
         Unencodable: It has a value that cannot be sent.
     """
-    if not DESTINATION.fullmatch(destination):
-        name = destination.partition("/")[2]
-        raise ValueError(f"{name!r:.100} is not a valid name: use 1 to 80 letters, digits, hyphens and underscores")
+    _check_name(destination.partition("/")[2])
     fields = dict(message)
     try:
         _check(fields)
@@ -81,6 +81,25 @@ def to_row(
         raise Unencodable(f"cannot encode the message, so nothing was inserted: {error}") from error
     settings = None if queue_settings is None else msgspec.json.encode(queue_settings).decode()
     return Row(uuid, destination, group, text, settings)
+
+
+def to_workflow_row(
+    uuid: str, queue: str, workflow_id: str, part: dict[str, Any], settings_by_queue: Mapping[str, Any]
+) -> Row:
+    """Encode a part of a workflow. The errors are those of `to_row`."""
+    for name in settings_by_queue:
+        _check_name(name)
+    for node in part["nodes"]:
+        if "message" in node:
+            _check(node["message"])
+    # The rows of the earlier parts are gone, so the cluster must wait for this one however long the relay is down.
+    text = msgspec.json.encode(part | {"timeout_ms": HOLD_MS_MAX}).decode()
+    return Row(uuid, WORKFLOWS + queue, workflow_id, text, msgspec.json.encode(settings_by_queue).decode())
+
+
+def _check_name(name: str) -> None:
+    if not NAME.fullmatch(name):
+        raise ValueError(f"{name!r:.100} is not a valid name: use 1 to 80 letters, digits, hyphens and underscores")
 
 
 def _check(fields: dict[str, Any]) -> None:
@@ -118,14 +137,19 @@ _read_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 """The values stay encoded, so that numbers keep every digit."""
 
 
-def to_message(version: int, uuid: str, group: str, text: str | None) -> dict[str, Any]:
-    """Return a stored row's message in the format of the HTTP API. Raises `InvalidRow`."""
+def readable(version: int, text: str | None) -> str:
+    """Return the text of a stored row's message. Raises `InvalidRow`."""
     if version != FORMAT:
         raise InvalidRow(f"The row has format {version}, and this relay reads format {FORMAT}. Upgrade the relay.")
     if text is None:
         raise InvalidRow(f"The message has more than {ROW_BYTES_MAX:,} bytes. Send a reference instead.")
+    return text
+
+
+def to_message(version: int, uuid: str, group: str, text: str | None) -> dict[str, Any]:
+    """Return a stored row's message in the format of the HTTP API. Raises `InvalidRow`."""
     try:
-        message: dict[str, Any] = _read_object(text)
+        message: dict[str, Any] = _read_object(readable(version, text))
         attributes: dict[str, Any] = _read_object(message["attributes"]) if "attributes" in message else {}
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise InvalidRow(f"The message and its attributes must be JSON objects: {error}. Correct the row.") from None

@@ -16,12 +16,13 @@ from contextlib import suppress
 from hashlib import sha256
 from itertools import islice
 from typing import NamedTuple
+from urllib.parse import quote
 
 import msgspec
 
 from trimaran.client.errors import APIError, Conflict, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
-from trimaran.outbox.rows import DESTINATION, InvalidRow, to_message
+from trimaran.outbox.rows import DESTINATION, WORKFLOWS, InvalidRow, readable, to_message
 from trimaran.outbox.store import CLAIM_S, Batch, Claim, Store
 
 BATCH_ROWS_MAX = 1000
@@ -32,6 +33,7 @@ TURN_BATCHES = 20
 RENEW_S = CLAIM_S / 4
 INVALID = frozenset({"invalid-request", "malformed", "group-required", "dedup-id-required", "priority-not-allowed"})
 """With status 413, the errors that a message causes. Any other 400 may come from a proxy, and must not park rows."""
+INVALID_WORKFLOW = frozenset({"workflow-invalid", "workflow-exists", "workflow-not-found", "different-shards"})
 NO_CAPACITY = frozenset({"queue-full", "quota-exceeded"})
 """A smaller batch may still fit. Unlike 403 or a full store, these also prove that no earlier attempt has succeeded."""
 log = logging.getLogger("trimaran")
@@ -43,6 +45,7 @@ class _Content(NamedTuple):
     ids: list[int]
     digest: str
     body: msgspec.Raw | InvalidRow
+    workflow_id: str = ""
 
 
 class Sender:
@@ -50,7 +53,8 @@ class Sender:
 
     def __init__(self, store: Store, nodes: Nodes, destination: str, stopping: asyncio.Event) -> None:
         self._store, self._nodes, self.destination, self._stopping = store, nodes, destination, stopping
-        self._rows_max = BATCH_ROWS_MAX
+        self._has_workflows, self._name = destination.startswith(WORKFLOWS), destination.partition("/")[2]
+        self._rows_max = self._rows_limit = 1 if self._has_workflows else BATCH_ROWS_MAX
         """It halves after a rejection and doubles after a success, which isolates an invalid row."""
         self.sent = 0
 
@@ -101,6 +105,9 @@ class Sender:
         rows = await self._store.read(self.destination, ids) if ids else ()
         ids, digest = [row[0] for row in rows], sha256(msgspec.json.encode([row[2] for row in rows])).hexdigest()
         try:
+            if self._has_workflows and rows:
+                ((_, version, _, group, text),) = rows
+                return _Content(ids, digest, msgspec.Raw(readable(version, text)), group)
             messages = [to_message(version, uuid, group, text) for _, version, uuid, group, text in rows]
         except InvalidRow as error:
             return _Content(ids, digest, error)
@@ -134,7 +141,7 @@ class Sender:
             return False
         await self._store.delete(claim, ids)
         self.sent += len(ids)
-        self._rows_max = min(2 * self._rows_max, BATCH_ROWS_MAX)
+        self._rows_max = min(2 * self._rows_max, self._rows_limit)
         return True
 
     async def _send_while_claimed(self, claim: Claim, batch: Batch, rows: _Content) -> None:
@@ -159,27 +166,40 @@ class Sender:
         except NotFound as error:
             if error.error_type != "queue-not-found" or not (settings := await self._store.queue_settings(batch.ids)):
                 raise
-            with suppress(Conflict):
-                await self._nodes.request("PUT", f"/v1/{self.destination}", msgspec.Raw(settings), only_new=True)
+            by_queue = _read_settings(settings) if self._has_workflows else {self._name: msgspec.Raw(settings)}
+            for name, each in by_queue.items():
+                with suppress(Conflict):
+                    await self._nodes.request("PUT", f"/v1/queues/{quote(name, safe='')}", each, only_new=True)
             await self._post(rows, key)
 
     async def _post(self, rows: _Content, key: str) -> None:
         path = f"/v1/{self.destination}/messages"
+        if self._has_workflows:
+            path = f"/v1/queues/{self._name}/workflows/{quote(rows.workflow_id, safe='')}"
         try:
             document, _ = await self._nodes.request("POST", path, rows.body, idempotency_key=key)
         except APIError as error:
             if error.error_type == "idempotency-mismatch":  # Another release has sent these rows in its own encoding.
                 return
             raise
+        if self._has_workflows and "uploaded" in (document or {}):
+            return
         results = (document or {}).get("messages")
         if not isinstance(results, list) or len(results) != len(rows.ids) or "message_id" not in results[0]:
             raise Unavailable("the response does not confirm the messages: check that the URL is a node's", "unknown")
 
 
+def _read_settings(text: str) -> dict[str, msgspec.Raw]:
+    try:
+        return msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+    except msgspec.DecodeError as error:
+        raise InvalidRow(f"The queue settings must be a JSON object: {error}. Correct the row.") from None
+
+
 def _rejects_batch(error: APIError, rows: _Content) -> bool:
     """Whether the batch's own rows are the cause, so that a smaller batch should replace it."""
     if error.error_type in NO_CAPACITY:
-        size = len(rows.body) if isinstance(rows.body, msgspec.Raw) else 0
+        size = len(rows.body) if isinstance(rows.body, msgspec.Raw) and not rows.workflow_id else 0
         exceeds_queue = "bytes_max" in error.detail and size > error.problem.get("limit", size)
         return len(rows.ids) > 1 or exceeds_queue
-    return error.status == 413 or error.error_type in INVALID
+    return error.status == 413 or error.error_type in INVALID | INVALID_WORKFLOW

@@ -10,7 +10,7 @@ from trimaran.client.background import in_background
 from trimaran.client.codec import BodyCodec
 from trimaran.client.options import Options, encode_settings
 from trimaran.outbox.jobs import AsyncOutboxJob, OutboxJob, PendingRef
-from trimaran.outbox.rows import Row, to_row
+from trimaran.outbox.rows import Row, to_row, to_workflow_row
 from trimaran.tasks.app import DEFAULT_QUEUE_SETTINGS, App
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.sending import encode_call
@@ -35,24 +35,27 @@ class _Encoder:
         message = _CODEC.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
         return self._row(str(uuid4()), f"{kind}s/" + name, message)
 
-    async def _job_row(self, work: BoundTask[Any] | Workflow) -> tuple[Row, PendingRef]:
-        uuid = str(uuid4())
+    async def _job_rows(self, work: BoundTask[Any] | Workflow) -> tuple[list[Row], PendingRef]:
         if isinstance(work, Workflow):
-            (queue, message), workflow = await work.encode()
-            ref = PendingRef(cast(App, workflow.app), None, workflow.id, queue, message["key"])
-        elif isinstance(work, BoundTask):
-            app = cast(App, work.task.app)
-            queue, body, options = await encode_call(app, work, work.copy_arguments())
-            key = None if options.keys() & {"key", "dedup_id"} or options.get("unique") else uuid
-            message = options | {"body": write_body(body)} | ({"key": key} if key else {})
-            ref = PendingRef(app, work.task, uuid, queue, key)
-        else:
+            app, plan = cast(App, work._app), await work.encode()
+            settings = {name: _queue_settings(app, name) for name in sorted(plan.queues)}
+            rows = [to_workflow_row(str(uuid4()), plan.queue, plan.id, part, settings) for part in plan.parts()]
+            return rows, PendingRef(app, None, plan.handle_id, plan.queue, plan.id)
+        if not isinstance(work, BoundTask):
             raise TypeError(f"enqueue a call such as task.bind(7), a chain or a group, not {work!r:.100}")
-        settings = encode_settings({**DEFAULT_QUEUE_SETTINGS, **ref.app.queues.get(queue, {})})
-        return self._row(uuid, "queues/" + queue, message, settings), ref
+        app, uuid = cast(App, work.task.app), str(uuid4())
+        queue, body, options = await encode_call(app, work, work.copy_arguments())
+        key = None if options.keys() & {"key", "dedup_id"} or options.get("unique") else uuid
+        message = options | {"body": write_body(body)} | ({"key": key} if key else {})
+        row = self._row(uuid, "queues/" + queue, message, _queue_settings(app, queue))
+        return [row], PendingRef(app, work.task, uuid, queue, key)
 
     def _row(self, uuid: str, destination: str, message: dict[str, Any], settings: dict[str, Any] | None = None) -> Row:
         return to_row(uuid, destination, {"dedup_id": uuid} | message if self._dedup else message, settings)
+
+
+def _queue_settings(app: App, queue: str) -> dict[str, Any]:
+    return encode_settings({**DEFAULT_QUEUE_SETTINGS, **app.queues.get(queue, {})})
 
 
 class Writer(_Encoder, ABC):
@@ -87,8 +90,9 @@ class Writer(_Encoder, ABC):
     def enqueue(self, work: Workflow) -> OutboxJob[Any, WorkflowJob]: ...
     def enqueue(self, work: BoundTask[Any] | Workflow) -> OutboxJob[Any, Any]:
         """Insert a call from `Task.bind`, a chain or a group. The errors are those of `send`."""
-        row, ref = in_background(self._job_row(work))
-        self._insert(row)
+        rows, ref = in_background(self._job_rows(work))
+        for row in rows:
+            self._insert(row)
         return OutboxJob(ref)
 
 
@@ -114,6 +118,7 @@ class AsyncWriter(_Encoder, ABC):
     async def enqueue(self, work: Workflow) -> AsyncOutboxJob[Any, AsyncWorkflowJob]: ...
     async def enqueue(self, work: BoundTask[Any] | Workflow) -> AsyncOutboxJob[Any, Any]:
         """Insert a call from `Task.bind`, a chain or a group. See `Outbox.enqueue`."""
-        row, ref = await self._job_row(work)
-        await self._insert(row)
+        rows, ref = await self._job_rows(work)
+        for row in rows:
+            await self._insert(row)
         return AsyncOutboxJob(ref)

@@ -29,7 +29,7 @@ from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.timing import schedule_times
 from trimaran.tasks.unique import Collisions
 from trimaran.tasks.workflows.builder import Member, Workflow
-from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, WorkflowRef
+from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
 
 if TYPE_CHECKING:
     from sqlalchemy import URL, Engine
@@ -296,23 +296,25 @@ class App(Aliased):
         """
         return Workflow(self, steps, is_group=False)
 
-    def group(self, members: Iterable[Member]) -> Workflow:
+    def group(self, members: Iterable[Member], *, allow_failures: bool = False) -> Workflow:
         """Return a workflow that runs the members in parallel. Its result is the list of their results, in order.
 
             app.group(render.bind(video) for video in videos).then(publish).enqueue()
 
         Args:
             members: Steps, as in `chain`.
+            allow_failures: Whether the group succeeds even if members fail. The list then has a `TaskFailed` for each
+                of them. By default, the group waits until a dead-lettered member is retried.
         """
-        return Workflow(self, members, is_group=True)
+        return Workflow(self, members, is_group=True, allow_failures=allow_failures)
 
     def workflow(self, workflow_id: str) -> WorkflowJob:
         """Return a handle for an existing workflow, which any process may have enqueued."""
-        return WorkflowJob(WorkflowRef(self, workflow_id))
+        return WorkflowJob(parse_id(self, workflow_id))
 
     def aworkflow(self, workflow_id: str) -> AsyncWorkflowJob:
         """Like `workflow`, but return an `AsyncWorkflowJob`."""
-        return AsyncWorkflowJob(WorkflowRef(self, workflow_id))
+        return AsyncWorkflowJob(parse_id(self, workflow_id))
 
     @overload
     def on_start(self, hook: W, *, required: bool = False) -> W: ...

@@ -20,8 +20,10 @@ from trimaran.tasks.middleware import Call
 from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
 from trimaran.tasks.signature import NO_RESULT, UnknownCall, read_body
-from trimaran.tasks.workflows.plan import CONTROL_TASK
-from trimaran.tasks.workflows.steps import finish_step, handle_control, read_call
+from trimaran.tasks.workflows.legacy.messages import CONTROL_TASK
+from trimaran.tasks.workflows.legacy.steps import handle_control
+from trimaran.tasks.workflows.plan import StepInfo
+from trimaran.tasks.workflows.steps import finish_step, read_call, start_step
 
 Outcome = Literal["done", "retry", "failed", "postponed", "interrupted"]
 """How an attempt ended. `failed` is final. `interrupted` means a lost lease, a cancelled job, or a shutdown."""
@@ -47,7 +49,7 @@ class Runner(Protocol):
         """Call `function` outside the event loop, and return its result. It carries its own context variables."""
 
     def on_wait(self, message: AsyncMessage[str]) -> None:
-        """Record that a workflow's step has run, and waits until the cluster accepts the next one."""
+        """Record that a workflow's step has run, and waits until the cluster accepts its result."""
 
 
 class UnknownTask(LookupError):
@@ -110,6 +112,8 @@ class Execution:
         self.name = task.name
         try:
             arguments, step = read_call(self._app, task, body)
+            if type(step) is StepInfo:
+                arguments.update(await start_step(self._app, message, step))
         except UnknownCall as error:
             raise self._unknown(str(error)) from None
         self.call = call = Call(task, arguments, dict(message.attributes), message)

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
 from trimaran.client.client import AsyncClient
+from trimaran.client.errors import APIError
 from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.signature import read_body
-from trimaran.tasks.workflows.plan import ARGUMENT, CONTROL_TASK
+from trimaran.tasks.signature import NoResult, read_body
+from trimaran.tasks.workflows import plan, results
+from trimaran.tasks.workflows.legacy.messages import ARGUMENT, CONTROL_TASK
 from trimaran.tasks.workflows.steps import read_call
 
 
@@ -51,16 +54,18 @@ class JobLog:
     async def middleware(self, call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
         """Remember each job that starts, because its message disappears with the ack."""
         if call.message is not None:
-            self._started[call.message.queue.name, call.message.id] = call.message.raw
+            self._started[call.message.queue.name, call.message.id] = call.message.raw | {
+                "arguments": dict(call.arguments)
+            }
         return await call_next()
 
     async def jobs(self, client: AsyncClient) -> list[EnqueuedJob]:
         """Return all jobs, oldest first."""
         messages = await _stored(client) | self._started
         places = sorted(messages, key=lambda place: (messages[place]["timestamp"], place))
-        return [job for place in places if (job := self._job(place[0], messages[place])) is not None]
+        return [job for place in places if (job := await self._job(client, place[0], messages[place])) is not None]
 
-    def _job(self, queue: str, message: dict[str, Any]) -> EnqueuedJob | None:
+    async def _job(self, client: AsyncClient, queue: str, message: dict[str, Any]) -> EnqueuedJob | None:
         try:
             body = read_body(message["body"])
         except msgspec.DecodeError:  # It is not a task call.
@@ -69,10 +74,19 @@ class JobLog:
             return None
         arguments: dict[str, Any]
         if self._app is not None and body.task in self._app.tasks:
-            arguments = dict(read_call(self._app, self._app.tasks[body.task], body)[0])
+            given, step = read_call(self._app, self._app.tasks[body.task], body)
+            arguments, inputs = dict(given), step.inputs if isinstance(step, plan.StepInfo) else []
+            if "arguments" in message:  # The cluster may no longer have the input of a step that has started.
+                arguments |= {name: value for name, value in message["arguments"].items() if name in inputs}
+            elif inputs:
+                with suppress(APIError, NoResult):
+                    path = f"{client.queue(queue).path}/messages/{message['message_id']}/input"
+                    arguments |= dict.fromkeys(inputs, await results.fetch(client, path, self._app.tasks))
         else:
             arguments = {
-                name: msgspec.json.decode(text) for name, text in (body.arguments or {}).items() if name != ARGUMENT
+                name: msgspec.json.decode(text)
+                for name, text in (body.arguments or {}).items()
+                if name not in (ARGUMENT, plan.ARGUMENT)
             }
         options = message.get("key", ""), message.get("group", ""), message.get("priority", 0), message["attributes"]
         return EnqueuedJob(body.task, arguments, queue, message["message_id"], *options)

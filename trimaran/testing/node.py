@@ -41,11 +41,14 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.keys import read_u32
 from trimaran.storage.limits import HOLD_MS_MAX
 from trimaran.storage.lookup import find_queue, segments_after, state_of
 from trimaran.storage.operations.settle import Claim, Extend
 from trimaran.storage.records import Chunk, Segment
-from trimaran.tasks.workflows.plan import is_control_group
+from trimaran.storage.records.workflows import blocked_prefix
+from trimaran.storage.work.workflows import find_content, read_node, read_workflow
+from trimaran.tasks.workflows.legacy.messages import is_control_group
 
 NAME = "test"
 RENEWED_LEASE_MS = 30_000
@@ -103,9 +106,19 @@ class _Shard(ShardClient):
         self._run_due()
 
     def is_idle(self, queues: Sequence[str]) -> bool:
-        """Whether no message in these queues is ready or leased."""
+        """Whether no message in these queues is ready or leased, and no blocked step is about to be enqueued."""
         self._run_due()
+        if any(map(self._fits_blocked_step, queues)):
+            return False
         return all(state_of(segment) in ("delayed", "dead") for *_, segment in self._segments(queues))
+
+    def _fits_blocked_step(self, name: str) -> bool:
+        store, queue = self._store, find_queue(self._store, name)
+        if queue is None or (found := store.first(blocked_prefix(name))) is None:
+            return False
+        workflow = read_workflow(store, read_u32(found[0][-8:-4]))
+        message = find_content(store, workflow, read_node(store, workflow, read_u32(found[0][-4:])))
+        return message is None or queue.has_capacity(1, message.blocks[0].size)
 
     def next_due_s(self, queues: Sequence[str]) -> float | None:
         """Return the time until the first delayed message in these queues is due, or None if there is none.

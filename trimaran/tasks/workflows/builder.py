@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64encode
 from collections.abc import Iterable
 from typing import Any, Protocol
@@ -9,13 +10,15 @@ from uuid import uuid4
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.tasks.sending import Outgoing, Producer, encode_call, transact, within_timeout
+from trimaran.tasks.sending import Producer, encode_call
 from trimaran.tasks.task import PREVIOUS, BoundTask, Task, TaskWithOptions
-from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, TaskRegistry, WorkflowJob, WorkflowRef
-from trimaran.tasks.workflows.plan import Context, Group, Node, Step, Use, advance, needs_input
+from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
+from trimaran.tasks.workflows.plan import Chain, Group, Plan, Step, needs_input
+from trimaran.tasks.workflows.results import TaskRegistry
+from trimaran.tasks.workflows.upload import upload
 
-BRANCHES_MAX = 32
-"""A group with more members is split into nested groups."""
+YIELD_EVERY = 200
+"""The steps that are encoded before the event loop may do other work."""
 RESERVED_OPTIONS = ("key", "unique", "dedup_id", "idempotency_key")
 
 
@@ -34,8 +37,10 @@ class Workflow:
         members: Iterable[Member],
         *,
         is_group: bool,
+        allow_failures: bool = False,
     ) -> None:
         self._app, self._members, self._is_group = app, [_as_member(each) for each in members], is_group
+        self._allows_failures = allow_failures
         if not (is_group or self._members):
             raise ValueError("a chain needs at least one step")
 
@@ -48,67 +53,52 @@ class Workflow:
 
         Raises:
             TypeError: An argument of some step cannot be sent, or the first step needs a previous result.
-            TooLarge: The steps and their arguments together exceed the queue's `body_bytes_max`.
+            TooLarge: The arguments of a step exceed its queue's `body_bytes_max`.
             Unavailable: No node completed the request in time.
         """
-        return WorkflowJob(in_background(self._send(self._app.client.core)))
+        return WorkflowJob(parse_id(self._app, in_background(self._send(self._app.client.core))))
 
     async def aenqueue(self) -> AsyncWorkflowJob:
         """The asyncio version of `enqueue`."""
-        return AsyncWorkflowJob(await self._send(await self._app.async_client()))
+        return AsyncWorkflowJob(parse_id(self._app, await self._send(await self._app.async_client())))
 
-    async def _send(self, client: AsyncClient) -> WorkflowRef:
-        first, ref = await self.encode()
-        await within_timeout(self._app, transact(self._app, client, [first]))
-        return ref
+    async def _send(self, client: AsyncClient) -> str:
+        return await upload(self._app, client, await self.encode())
 
-    async def encode(self) -> tuple[Outgoing, WorkflowRef]:
-        """Internal: return the message that starts a new run of the workflow, and the reference to that run."""
-        planner = _Planner(self._app)
-        nodes = await planner.nodes(self)
-        if needs_input(nodes[0]):
+    async def encode(self) -> Plan:
+        """Internal: pass every call through the middleware, and return the plan of a new run."""
+        plan = Plan(uuid4().hex, [], self._app.queue, "", set(), allows_failures=False)
+        plan.chain = await _Encoder(self._app, plan).chain(self)
+        plan.queues.add(plan.queue)
+        if needs_input(plan.chain[0]):
             raise TypeError("the first step of a workflow has no previous result: give its arguments with task.bind()")
-        planner.link(nodes, "result", "")
-        workflow_id = uuid4().hex
-        (first,) = advance(Context(workflow_id, nodes), None)
-        return first, WorkflowRef(self._app, f"{workflow_id}:{planner.count}:{','.join(sorted(planner.queues))}")
+        return plan
 
 
 Member = BoundTask[Any] | Task[Any, Any, Any] | TaskWithOptions[Any, Any] | Workflow
 """A step of a chain, or a member of a group."""
 
 
-class _Planner:
-    """Translates a workflow into nodes, which are numbered so that each comes after all that it waits for."""
+class _Encoder:
+    """Encodes calls, and records their queues and options in a plan."""
 
-    def __init__(self, app: WorkflowApp) -> None:
-        self._app, self.count = app, 0
-        self.queues: set[str] = set()
+    def __init__(self, app: WorkflowApp, plan: Plan) -> None:
+        self._app, self._plan, self._count = app, plan, 0
 
-    async def nodes(self, member: BoundTask[Any] | Workflow) -> list[Node]:
+    async def chain(self, member: BoundTask[Any] | Workflow) -> Chain:
         """Return a member as a flat chain."""
-        nodes: list[Node] = []
+        nodes: Chain = []
         waiting = [member]
         while waiting:
             member = waiting.pop()
             if isinstance(member, BoundTask):
                 nodes.append(await self._step(member))
             elif member._is_group:
-                nodes.append(await self._group(member._members))
+                nodes.append(Group([await self.chain(each) for each in member._members], member._allows_failures))
+                self._plan.allows_failures |= member._allows_failures
             else:
                 waiting += reversed(member._members)
         return nodes
-
-    def link(self, nodes: list[Node], use: Use, next_queue: str) -> None:
-        """Record how each result is used, and give each group the queue of the next task, or else of a member."""
-        for node in reversed(nodes):
-            node.use = use
-            if isinstance(node, Group):
-                for branch in node.branches:
-                    self.link(branch, use, next_queue)
-                node.queue = next_queue or (node.branches[0][0].queue if node.branches else self._app.queue)
-            self.queues.add(node.queue)
-            use, next_queue = "argument" if needs_input(node) else "none", node.queue
 
     async def _step(self, bound: BoundTask[Any]) -> Step:
         if reserved := [name for name in RESERVED_OPTIONS if name in bound.options]:
@@ -124,21 +114,12 @@ class _Planner:
         if binary := [name for name, value in attributes.items() if isinstance(value, bytes)]:  # The plan is JSON.
             options["attribute_types"] = dict.fromkeys(binary, "Binary")
             attributes |= {name: b64encode(attributes[name]).decode() for name in binary}
-        return Step(self._next_number(), queue, call, options, inputs)
-
-    async def _group(self, members: list[BoundTask[Any] | Workflow]) -> Group:
-        number, part_size = self._next_number(), 1
-        while len(members) > part_size * BRANCHES_MAX:
-            part_size *= BRANCHES_MAX
-        branches: list[list[Node]] = []
-        for start in range(0, len(members), part_size):
-            part = members[start : start + part_size]
-            branches.append([await self._group(part)] if part_size > 1 else await self.nodes(part[0]))
-        return Group(number, self._next_number(), "", branches, is_split=part_size > 1)
-
-    def _next_number(self) -> int:
-        self.count += 1
-        return self.count - 1
+        self._plan.queue, self._plan.name = queue, bound.task.name
+        self._plan.queues.add(queue)
+        self._count += 1
+        if not self._count % YIELD_EVERY:
+            await asyncio.sleep(0)
+        return Step(queue, call, options, inputs)
 
 
 def _as_member(member: Member) -> BoundTask[Any] | Workflow:

@@ -1,32 +1,30 @@
-"""The transaction that acks a workflow's message and sends those that follow it."""
+"""Makes the request that acks a workflow's message and thereby continues the workflow."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
 from trimaran.client.errors import APIError, DeadLetter, Full, LeaseLost, TooLarge, TooManyRequests, Unavailable
 from trimaran.client.messages import AsyncMessage
-from trimaran.tasks.app import App
-from trimaran.tasks.sending import Outgoing, transact
 
 TEMPORARY = (Full, TooManyRequests, Unavailable)
 PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 2.0
 log = logging.getLogger("trimaran")
 
+Completion = Callable[[str], Awaitable[object]]
+"""Makes that request with an idempotency key."""
 
-async def commit(
-    app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing], idempotency_key: str | None = None
-) -> None:
-    """Ack and send atomically. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
+
+async def commit(message: AsyncMessage[str], completion: Completion, idempotency_key: str) -> None:
+    """Make the request. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
     client = message.queue.client
-    ack = {"queue": message.queue.name, "receipts": [message.receipt], "notes": {message.receipt: note}}
     message._may_be_acked = True  # The lease is still extended, because a rate limit can delay the request beyond it.
     try:
-        await transact(app, client, sends, acks=[ack], idempotency_key=idempotency_key)
+        await completion(idempotency_key)
     except APIError as rejection:
         if rejection.error_type == "stale-receipt":
             client.leases.untrack(message)
@@ -44,19 +42,17 @@ async def commit(
     client.leases.untrack(message)
 
 
-async def commit_when_possible(
-    app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing], on_wait: Callable[[], None]
-) -> None:
+async def commit_when_possible(message: AsyncMessage[str], completion: Completion, on_wait: Callable[[], None]) -> None:
     """Like `commit`, but keep the lease and retry after temporary errors. Calls `on_wait` at the first of them."""
     idempotency_key, pause_s = uuid4().hex, PAUSE_MIN_S
     while True:
         try:
-            return await commit(app, message, note, sends, idempotency_key)
+            return await commit(message, completion, idempotency_key)
         except TEMPORARY as error:
             if pause_s == PAUSE_MIN_S:
                 log.warning(
-                    "job %d of %s has run, and waits to continue its workflow in queue %s: %s",
-                    *(message.id, message.queue.name, sends[0].queue if sends else message.queue.name, str(error)),
+                    "job %d of %s has run, and waits to continue its workflow: %s",
+                    *(message.id, message.queue.name, str(error)),
                 )
                 on_wait()
         message.queue.client.leases.recheck(message)

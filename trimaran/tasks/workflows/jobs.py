@@ -1,118 +1,86 @@
-"""Handles for enqueued workflows. They find the steps by their keys, so they need no state in the cluster."""
+"""Handles for enqueued workflows."""
 
 from __future__ import annotations
 
-import asyncio
 import re
 from contextlib import suppress
-from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import NotFound, TaskFailed
-from trimaran.client.leases import now_s
+from trimaran.client.errors import APIError, NotFound, TaskFailed
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
-from trimaran.tasks.jobs import Clients
 from trimaran.tasks.signature import NoResult
-from trimaran.tasks.status import FORGOTTEN, PENDING, JobState, Status, observe, wait_until_ended
-from trimaran.tasks.task import Task
+from trimaran.tasks.status import FORGOTTEN, JobState, Status, wait_until_ended
 from trimaran.tasks.workflows import results
-from trimaran.tasks.workflows.plan import key_of
+from trimaran.tasks.workflows.legacy.ref import LegacyRef
+from trimaran.tasks.workflows.results import TaskRegistry
 
-REQUESTS_MAX = 16
-"""The number of steps that are looked up at the same time."""
-_ID = re.compile(r"([0-9a-f]{32}):([1-9][0-9]{0,4}):([\w.-]+(?:,[\w.-]+)*)", re.ASCII)
-"""A workflow's id: a random number, the number of its nodes, and the names of its queues."""
-
-
-class TaskRegistry(Clients, Protocol):
-    """The part of `App` that handles need."""
-
-    tasks: dict[str, Task[Any, Any, Any]]
+_ID = re.compile(r"([0-9a-f]{32}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)
+"""The id of a handle: the workflow's id in the cluster, and its queue."""
 
 
 class WorkflowRef:
     """Identifies a workflow, and makes the requests for both `WorkflowJob` and `AsyncWorkflowJob`."""
 
-    def __init__(self, app: TaskRegistry, workflow_id: str) -> None:
-        parts = _ID.fullmatch(workflow_id)
-        if parts is None:
-            raise ValueError(f"{workflow_id!r:.100} is not the id of a workflow")
-        self.app, self.id = app, workflow_id
-        self._random, self._last, self._queues = parts[1], int(parts[2]) - 1, parts[3].split(",")
-        self._succeeded: set[int] = set()
+    def __init__(self, app: TaskRegistry, workflow_id: str, queue: str) -> None:
+        self.app, self.id, self._queues = app, f"{workflow_id}:{queue}", [queue]
+        self._path = f"/v1/queues/{queue}/workflows/{workflow_id}"
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
         """See `WorkflowJob.result`."""
-        check_wait(self._queues, timeout)
-        state = await wait_until_ended(partial(self._follow, client), timeout)
+
+        async def poll(wait_s: float) -> JobState:
+            check_wait(self._queues, timeout)
+            return await self._observe(client, wait_s)
+
         try:
-            return results.read(results.from_note(state.result_note("workflow")), self.app.tasks)
+            state = await wait_until_ended(poll, timeout)
+        except TimeoutError:
+            raise TimeoutError(f"workflow {self.id} is still running") from None
+        if state.status != "succeeded":
+            raise TaskFailed("workflow", state.reason)
+        try:
+            return await results.fetch(client, self._path + "/result", self.app.tasks)
         except NoResult as error:
             raise TaskFailed("workflow", str(error)) from None
+        except NotFound:
+            raise TaskFailed("workflow", FORGOTTEN) from None
 
     async def status(self, client: AsyncClient) -> Status:
         """See `WorkflowJob.status`."""
-        status = (await self._overall(client)).status
-        return "running" if status in PENDING else status
+        return (await self._observe(client, 0)).status
 
     async def cancel(self, client: AsyncClient) -> None:
-        """See `WorkflowJob.cancel`. Work only moves to nodes with higher numbers, so one pass in order finds it all."""
-        for number in self._open():
-            for name in self._queues:
-                queue = client.queue(name, str)
-                with suppress(NotFound):  # The queue does not exist yet.
-                    while messages := await queue.find(key_of(self._random, number)):
-                        for message in messages:
-                            with suppress(NotFound):
-                                await queue.cancel(message["message_id"])
+        """See `WorkflowJob.cancel`."""
+        with suppress(NotFound):
+            await client.nodes.request("POST", self._path + "/cancel", deduplicate=False)
 
-    async def _follow(self, client: AsyncClient, wait_s: float) -> JobState:
-        """Wait for the nodes in order, for `wait_s` in total, and return the workflow's state."""
-        until_s = now_s() + wait_s
-        last = await self._observe(client, self._last)
-        if last is not None and last.status not in PENDING:
-            return last
-        for number in self._open():
-            state = await self._observe(client, number, max(0.0, until_s - now_s()))
-            if state is not None and state.status != "succeeded":
-                break
-        return await self._overall(client)
+    async def _observe(self, client: AsyncClient, wait_s: float) -> JobState:
+        try:
+            found = (await client.nodes.request("GET", f"{self._path}?wait_ms={round(1000 * wait_s)}")).document
+        except APIError as error:
+            if error.status != 404 and error.error_type != "upgrade-not-finished":
+                raise
+            return JobState("unknown", "", 0, reason=FORGOTTEN)
+        self._queues = found["queues"]
+        return JobState("running" if found["status"] == "uploading" else found["status"], "", 0, reason=_reason(found))
 
-    async def _overall(self, client: AsyncClient) -> JobState:
-        """Return the state of the last node if it has ended, or else of a failed node, or else of a pending one."""
-        while True:
-            last = await self._observe(client, self._last)
-            if last is not None and last.status not in PENDING:
-                return last
-            numbers, pending = self._open(), None
-            for start in range(0, len(numbers), REQUESTS_MAX):
-                part = numbers[start : start + REQUESTS_MAX]
-                for state in await asyncio.gather(*(self._observe(client, number) for number in part)):
-                    if state is None or state.status in ("succeeded", "unknown"):
-                        continue
-                    if state.status not in PENDING:
-                        return state._replace(reason=f"job {state.id} of {state.queue}: {state.reason}")
-                    pending = pending or state
-            if pending is not None:
-                return pending
-            if self._open() == numbers:  # Otherwise a step ended during this pass, which may have missed its successor.
-                return JobState("unknown", "", 0, reason=FORGOTTEN)
 
-    async def _observe(self, client: AsyncClient, number: int, wait_s: float = 0) -> JobState | None:
-        """Return the state of a node, or None if it has not been enqueued yet or is no longer stored."""
-        for queue in self._queues:
-            with suppress(NotFound):
-                state = await observe(client, queue, key_of(self._random, number), wait_s)
-                if state.status == "succeeded":
-                    self._succeeded.add(number)
-                return state
-        return None
+def _reason(workflow: dict[str, Any]) -> str:
+    """Return why a workflow that is not running has no result."""
+    step = next((each for each in workflow["failures"] if not each["tolerated"]), None)
+    if step is None or (workflow["ended"] and not step["removed"]):
+        return "it was cancelled"
+    place = f", job {step['message_id']} of {step['queue']}" if "message_id" in step else ""
+    return f"step {step['name']}{place}: {step['reason']}"
 
-    def _open(self) -> list[int]:
-        return [number for number in range(self._last + 1) if number not in self._succeeded]
+
+def parse_id(app: TaskRegistry, handle_id: str) -> WorkflowRef | LegacyRef:
+    """Return the reference for the id of a handle. Raises `ValueError` if it is malformed."""
+    parts = _ID.fullmatch(handle_id)
+    return LegacyRef(app, handle_id) if parts is None else WorkflowRef(app, *parts.groups())
 
 
 class WorkflowJob:
@@ -122,7 +90,7 @@ class WorkflowJob:
         id: The workflow's id. Pass it to `App.workflow` to get a handle in another process.
     """
 
-    def __init__(self, ref: WorkflowRef) -> None:
+    def __init__(self, ref: WorkflowRef | LegacyRef) -> None:
         self._ref, self.id = ref, ref.id
 
     def result(self, timeout: Duration | None = None) -> Any:
@@ -138,14 +106,11 @@ class WorkflowJob:
         return in_background(self._ref.result(self._ref.app.client.core, timeout))
 
     def status(self) -> Status:
-        """Return `"running"` until the last step has succeeded or some step has ended otherwise. See `Job.status`.
-
-        This makes a request for each step that has not finished.
-        """
+        """Return `"running"` until the last step has succeeded or some step has ended otherwise. See `Job.status`."""
         return in_background(self._ref.status(self._ref.app.client.core))
 
     def cancel(self) -> None:
-        """Cancel the steps that are waiting, running or dead, so that no later step is enqueued."""
+        """Cancel the workflow for good, unless it has finished. Its steps are removed, including the dead letters."""
         in_background(self._ref.cancel(self._ref.app.client.core))
 
     def __repr__(self) -> str:
@@ -155,7 +120,7 @@ class WorkflowJob:
 class AsyncWorkflowJob:
     """The asyncio version of `WorkflowJob`, returned by `Workflow.aenqueue`."""
 
-    def __init__(self, ref: WorkflowRef) -> None:
+    def __init__(self, ref: WorkflowRef | LegacyRef) -> None:
         self._ref, self.id = ref, ref.id
 
     async def result(self, timeout: Duration | None = None) -> Any:

@@ -1,4 +1,6 @@
-"""Chains and groups. A workflow's whole state is in its messages, and every transition is one transaction.
+"""Workflows without a record: those of release 0.2.0, and those that `workflows.upload` cannot upload.
+
+Such a workflow's whole state is in its messages, and every transition is one transaction.
 
 A step's message carries the rest of its chain. The worker acks the step and sends the next one atomically. A message
 can be acked only once, so each step is enqueued exactly once, however often its predecessor runs.

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
 from trimaran.tasks.sending import Outgoing
 from trimaran.tasks.signature import CallBody, write_body
-from trimaran.tasks.workflows.results import Result
+from trimaran.tasks.workflows.legacy.results import Result
+from trimaran.tasks.workflows.plan import Use
 
 CONTROL_TASK = "trimaran.workflow"
 """The task name of the messages that workers handle themselves."""
@@ -22,9 +23,6 @@ CONTROL_TTL_MS = 366 * 24 * 3600 * 1000
 """The arrivals of a group that never completes expire after this long."""
 CONTINUATION = -1
 """The index of the arrival that holds everything after the group."""
-
-Use = Literal["none", "argument", "result"]
-"""Whether a result is discarded, is passed to a later step, or is part of the workflow's result."""
 
 
 class Step(msgspec.Struct, tag=True, omit_defaults=True):

@@ -1,0 +1,181 @@
+"""The behaviour that a workflow owes to its record: size, failures, cancellation, and no use of its queues' limits."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+from tests.client.release.__main__ import HERE
+from tests.tasks.test_workflows import assert_cleans_up, shop
+from trimaran import Conflict, Full
+from trimaran.client.nodes import Nodes
+from trimaran.tasks import PREVIOUS, TaskFailed, Worker
+from trimaran.tasks.workflows import plan, upload
+from trimaran.testing import InMemoryCluster
+
+
+async def counts(client, job):
+    workflow, queue = job.id.split(":")
+    steps = (await client.request("GET", f"/v1/queues/{queue}/workflows/{workflow}"))["steps"]
+    return {state: count for state, count in steps.items() if count and state != "total"}
+
+
+async def test_group_and_its_results_exceed_one_message():
+    app, t = shop()
+    lengths = app.task(name="lengths")(lambda texts: [len(each) for each in texts])
+    sizes = [0, 1, 2**20 - 100, 600_000, 600_000]
+    group = app.group(t.same.bind("x" * size) for size in sizes)
+    async with InMemoryCluster(app):
+        assert await (await group.then(lengths).aenqueue()).result(20) == sizes
+        assert [len(each) for each in await (await group.aenqueue()).result(20)] == sizes
+
+
+async def test_nested_groups_cross_the_boundaries_of_uploads_and_pages(monkeypatch):
+    monkeypatch.setattr(plan, "PART_NODES_MAX", 1)
+    monkeypatch.setattr("trimaran.storage.queries.workflows.PAGE_NODES_MAX", 1)
+    app, t = shop()
+    one, empty = t.same.bind(1), app.group([])
+    group = app.group([empty, app.chain(one, app.group([t.same, app.group([empty, one])])), one])
+    async with InMemoryCluster(app):
+        assert await (await group.then(t.same).aenqueue()).result(20) == [[], [1, [[], 1]], 1]
+
+
+async def test_step_with_too_large_a_result_fails_only_if_that_is_needed():
+    app, t = shop()
+    large = t.text.bind(2**20)
+    async with InMemoryCluster(app):
+        assert await (await app.chain(large, t.same.bind(7)).aenqueue()).result(20) == 7
+        for workflow, status in ((app.chain(large, t.same), "failed"), (app.group([large]), "succeeded")):
+            job = await workflow.aenqueue()
+            with pytest.raises(TaskFailed, match="store it elsewhere"):
+                await job.result(20)
+            assert await job.status() == status
+
+
+@pytest.mark.parametrize("dead_letter_queue", [None, "dead"])
+async def test_callback_receives_the_errors_of_failed_members_once(dead_letter_queue):
+    app, t = shop(dead_letter_queue=dead_letter_queue)
+    t.broken.add(2)
+    describe = app.task(name="describe")(lambda outcomes: [repr(each) for each in outcomes])
+    broken, unserved = t.same.bind(PREVIOUS), t.same.using(queue="unserved", ttl=60).bind(3)
+    members = [t.same.bind(1), broken, app.chain(broken, app.group([])), app.group([t.same.bind(1), broken]), unserved]
+    async with InMemoryCluster(app) as client:
+        await client.queue("dead").create()
+        job = await app.chain(t.add.bind(1, 1), app.group(members, allow_failures=True), describe).aenqueue()
+        await client.run_until_idle()
+        assert await job.status() == "running"
+        await client.advance_time(61)
+        expected = ["1", *["TaskFailed('same', '2 is broken')"] * 3, "TaskFailed('same', 'the job expired')"]
+        assert await job.result(20) == expected
+        t.broken.clear()
+        t.runs.clear()
+        assert await client.queue(dead_letter_queue or "tasks").redrive() == 3
+        await client.run_until_idle()
+        assert (len(t.runs), len(await client.enqueued(describe)), await job.result(0)) == (3, 1, expected)
+        await assert_cleans_up(client)
+
+
+async def test_cancel_removes_a_step_from_its_dead_letter_queue():
+    app, t = shop(dead_letter_queue="dead")
+    t.broken.add(2)
+    async with InMemoryCluster(app) as client:
+        await client.queue("dead").create()
+        job = await app.chain(t.same.bind(2), t.same).aenqueue()
+        await client.run_until_idle()
+        await job.cancel()
+        assert (await client.queue("dead").peek(), await job.status()) == ([], "cancelled")
+        with pytest.raises(TaskFailed, match="it was cancelled"):
+            await job.result(0)
+
+
+async def test_no_step_starts_after_cancel_even_if_it_is_not_removed_yet(monkeypatch):
+    app, t = shop()
+    async with InMemoryCluster(app, worker=False) as client:
+        job = await app.group([t.same.bind(1)] * 20).aenqueue()
+        await client.advance_time(1)
+        monkeypatch.setattr("trimaran.storage.rules.workflows.cleanup.close_next", lambda *arguments: None)
+        await job.cancel()
+        last, worker = await t.same.aenqueue(7), Worker(app, concurrency=1)
+        working = asyncio.create_task(worker.run())
+        await last.result(20)
+        worker.stop()
+        await working
+    assert t.runs == [("same", 21)]
+
+
+async def test_status_and_cancel_make_one_request_each(monkeypatch):
+    app, t = shop()
+    request, paths = Nodes.request, []
+    async with InMemoryCluster(app, worker=False):
+        job = await app.group([t.same.bind(1)] * 200).then(t.total).aenqueue()
+        monkeypatch.setattr(Nodes, "request", lambda *given, **more: paths.append(given[2]) or request(*given, **more))
+        assert [await job.status(), await job.cancel(), await job.status()] == ["running", None, "cancelled"]
+        assert len(paths) == 3
+
+
+async def test_group_uses_nothing_of_the_queue_of_its_callback():
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        job = await app.group([t.add.bind(1, 1)] * 30).then(t.total.using(queue="unserved", priority=7)).aenqueue()
+        await client.run_until_idle()
+        assert await counts(client, job) == {"succeeded": 30, "enqueued": 1}
+        assert [(each.id, each.priority, each.arguments) for each in await client.enqueued(t.total)] == [
+            (1, 7, {"numbers": [2] * 30})
+        ]
+
+
+async def test_steps_wait_in_the_cluster_while_their_queue_is_full():
+    app, t = shop(messages_max=1)
+    async with InMemoryCluster(app) as client:
+        blocker = await t.same.using(delay=3600).aenqueue(0)
+        with pytest.raises(Full):
+            await app.chain(t.same.bind(1)).aenqueue()
+        job = await app.chain(t.add.bind(1, 1), app.group([t.same] * 20), t.total).aenqueue()
+        await client.run_until_idle()
+        assert await counts(client, job) == {"succeeded": 1, "blocked": 20, "waiting": 1}
+        await blocker.cancel()
+        await client.run_until_idle()
+        assert (await job.result(0), len(t.runs)) == (40, 22)
+
+
+async def test_copy_of_a_step_does_not_continue_the_workflow():
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        job, queue = await app.chain(t.add.bind(1, 1), t.same.using(delay=60)).aenqueue(), client.queue("tasks")
+        await client.run_until_idle()
+        (step,) = await queue.peek()
+        with pytest.raises(TaskFailed, match="it is a copy"):
+            await t.same.ajob(await queue.send(step["body"], key=step["key"])).result(20)
+        assert await counts(client, job) == {"succeeded": 1, "enqueued": 1}
+
+
+async def test_workflow_that_needs_a_record_names_the_missing_upgrade(without_record, caplog):
+    app, t = shop()
+    upload._warn_once.cache_clear()
+    async with InMemoryCluster(app, worker=False) as client:
+        for workflow in (app.group([], allow_failures=True), app.group([t.same.bind("x" * 600_000)] * 2)):
+            with pytest.raises(Conflict, match="finish the upgrade to level 9"):
+                await workflow.aenqueue()
+        assert await client.queue("tasks").peek() == []
+        for _ in range(2):
+            await app.group([]).aenqueue()
+    assert caplog.text.count("without a record") == 1
+
+
+RELEASED_PROGRAM = """
+import sys
+sys.path.insert(0, sys.argv[1])
+import trimaran.tasks
+assert trimaran.tasks.__file__.startswith(sys.argv[1])
+app = trimaran.tasks.App(sys.argv[2])
+same, total = app.task(name="same")(lambda value: 0), app.task(name="total")(lambda numbers: 0)
+print(app.chain(same.bind(2), app.group([same] * 33), total).enqueue().id)
+"""
+
+
+def test_workflow_of_release_0_2_0_finishes():
+    app, _ = shop()
+    with InMemoryCluster(app) as client:
+        command = [sys.executable, "-c", RELEASED_PROGRAM, HERE / "0.2.0.pyz", client.url]
+        assert app.workflow(subprocess.check_output(command, text=True, timeout=60).strip()).result(60) == 66

@@ -1,0 +1,1 @@
+"""Chains and groups. The cluster keeps their state and enqueues their steps (`docs/internals/workflow-engine.md`)."""

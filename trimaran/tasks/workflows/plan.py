@@ -1,0 +1,103 @@
+"""A workflow whose calls are encoded, and its translation into the requests that upload it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Literal
+
+import msgspec
+
+from trimaran.tasks.signature import CallBody, write_body
+
+ARGUMENT = "$step"
+"""The argument that marks a call as a step. Workers of earlier releases reject it, instead of dropping the result."""
+PART_NODES_MAX, PART_BYTES_MAX = 500, 512 * 1024
+"""The size of one request, unless a single step is larger. Proxies commonly allow 1 MiB."""
+LABEL_BYTES_MAX = 200
+
+Use = Literal["none", "argument", "result"]
+"""Whether a result is discarded, is passed to a later step, or is part of the workflow's result."""
+
+
+class StepInfo(msgspec.Struct, omit_defaults=True):
+    """The value of `ARGUMENT`. `inputs` names the parameters that get the previous result."""
+
+    use: Use = "none"
+    inputs: list[str] = []
+
+
+class Step(msgspec.Struct):
+    """A task call, with its options in the format of the HTTP API."""
+
+    queue: str
+    call: CallBody
+    options: dict[str, Any]
+    inputs: list[str]
+
+
+class Group(msgspec.Struct):
+    """Chains that run in parallel."""
+
+    members: list[list[Step | Group]]
+    allows_failures: bool
+
+
+Chain = list[Step | Group]
+
+
+class Plan(msgspec.Struct):
+    """One run of a workflow. It belongs to the queue of its last step, and is labelled with that step's task."""
+
+    id: str
+    chain: Chain
+    queue: str
+    name: str
+    queues: set[str]
+    allows_failures: bool
+
+    @property
+    def handle_id(self) -> str:
+        """The id that `App.workflow` takes."""
+        return f"{self.id}:{self.queue}"
+
+    def parts(self) -> Iterator[dict[str, Any]]:
+        """Yield the bodies of the requests that upload it, in order."""
+        nodes, first, total = list[dict[str, Any]](), 0, 0
+        for node in _nodes(self.chain, "result"):
+            size = len(msgspec.json.encode(node))
+            if nodes and (len(nodes) == PART_NODES_MAX or total + size > PART_BYTES_MAX):
+                yield {"first": first, "name": _label(self.name), "nodes": nodes}
+                nodes, first, total = [], first + len(nodes), 0
+            nodes.append(node)
+            total += size
+        yield {"first": first, "name": _label(self.name), "nodes": nodes}
+
+
+def needs_input(node: Step | Group) -> bool:
+    """Whether a node takes the result of its predecessor."""
+    return bool(node.inputs) if isinstance(node, Step) else any(needs_input(member[0]) for member in node.members)
+
+
+def _nodes(chain: Chain, last_use: Use) -> Iterator[dict[str, Any]]:
+    if len(chain) > 1:
+        yield {"chain": _count(chain) - 1}
+    for position, node in enumerate(chain, 1):
+        use: Use = last_use if position == len(chain) else "argument" if needs_input(chain[position]) else "none"
+        if isinstance(node, Group):
+            yield {"group": sum(map(_count, node.members)), "allow_failures": node.allows_failures}
+            for member in node.members:
+                yield from _nodes(member, use)
+        else:
+            info = msgspec.Raw(msgspec.json.encode(StepInfo(use, node.inputs)))
+            call = msgspec.structs.replace(node.call, arguments=(node.call.arguments or {}) | {ARGUMENT: info})
+            yield {"queue": node.queue, "name": _label(call.task), "message": node.options | {"body": write_body(call)}}
+
+
+def _count(chain: Chain) -> int:
+    """Count the nodes that `_nodes` yields."""
+    inner = [_count(member) for node in chain if isinstance(node, Group) for member in node.members]
+    return (len(chain) > 1) + len(chain) + sum(inner)
+
+
+def _label(name: str) -> str:
+    return name.encode()[:LABEL_BYTES_MAX].decode(errors="ignore")

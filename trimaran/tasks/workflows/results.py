@@ -1,0 +1,58 @@
+"""The results of steps and groups, as the cluster stores them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+import msgspec
+
+from trimaran.client.base_client import BaseClient
+from trimaran.client.errors import TaskFailed
+from trimaran.tasks.jobs import Clients
+from trimaran.tasks.signature import NoResult, UnknownCall
+from trimaran.tasks.task import Task
+
+RESULT_BYTES_MAX = 1024 * 1024
+Tasks = Mapping[str, Task[Any, Any, Any]]
+
+
+class TaskRegistry(Clients, Protocol):
+    """The part of `App` that handles need."""
+
+    tasks: dict[str, Task[Any, Any, Any]]
+
+
+def header_of(task: Task[Any, Any, Any]) -> str:
+    """Return the first line of a stored result. It names the task whose return type decodes the rest."""
+    return msgspec.json.encode(task.name).decode() + "\n"
+
+
+async def fetch(client: BaseClient, path: str, tasks: Tasks) -> Any:
+    """Read and decode all pages of a result. Raises `NoResult` if a part is not stored, and `UnknownCall`."""
+    whole: list[Any] = []
+    incomplete, start = [(whole, 1)], 0
+    while start is not None:
+        page = (await client.nodes.request("GET", f"{path}?start={start}")).document
+        for item in page["items"]:
+            value = [] if "members" in item else _decode(item, tasks)
+            incomplete[-1][0].append(value)
+            if "members" in item:
+                incomplete.append((value, item["members"]))
+            while incomplete and len(incomplete[-1][0]) == incomplete[-1][1]:
+                incomplete.pop()
+        start = page.get("next")
+    if not whole:
+        raise NoResult("the step has no predecessor")
+    return whole[0]
+
+
+def _decode(item: dict[str, Any], tasks: Tasks) -> Any:
+    if "failure" in item:
+        return TaskFailed(item["failure"]["name"], item["failure"]["reason"])
+    if "result" not in item:
+        raise NoResult("a step was acked without a result, or its result is no longer stored")
+    header, _, note = item["result"].partition("\n")
+    if (name := msgspec.json.decode(header, type=str)) not in tasks:
+        raise UnknownCall(f"task {name}, whose result is needed, is not registered in this application")
+    return tasks[name].signature.read_result(note)

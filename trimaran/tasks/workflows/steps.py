@@ -1,0 +1,76 @@
+"""The worker's part of workflows: reading the input of a step, and storing its result."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from trimaran.client.errors import APIError, DeadLetter, RetryLater
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.app import App
+from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, NoResult, limit_note
+from trimaran.tasks.task import Task
+from trimaran.tasks.workflows import results
+from trimaran.tasks.workflows.commit import TEMPORARY, commit_when_possible
+from trimaran.tasks.workflows.legacy import steps as legacy
+from trimaran.tasks.workflows.legacy.messages import Run
+from trimaran.tasks.workflows.plan import ARGUMENT, StepInfo
+
+RETRY_S = 1.0
+_GONE = ("workflow-cancelled", "message-not-found", "queue-not-found")
+_read_info = msgspec.json.Decoder(StepInfo).decode
+
+
+def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Arguments, StepInfo | Run | None]:
+    """Decode a call's arguments, and its part of the workflow if it is a step. `start_step` adds the inputs."""
+    if not body.arguments or ARGUMENT not in body.arguments:
+        return legacy.read_call(app, task, body)
+    step = _read_info(body.arguments.pop(ARGUMENT))
+    return task.signature.read(body), step
+
+
+async def start_step(app: App, message: AsyncMessage[str], step: StepInfo) -> dict[str, Any]:
+    """Return the arguments that take the previous result. Cancels the execution if the workflow was cancelled."""
+    client, path = message.queue.client, f"{message.queue.path}/messages/{message.id}/input"
+    try:
+        if step.inputs:
+            return dict.fromkeys(step.inputs, await results.fetch(client, path, app.tasks))
+        await client.nodes.request("GET", path + "?check_only=true")
+    except NoResult as error:
+        raise DeadLetter(f"the workflow cannot continue: {error}") from None
+    except TEMPORARY as error:
+        raise RetryLater(RETRY_S, str(error)) from error
+    except APIError as rejection:
+        if rejection.error_type in _GONE:
+            message.mark_lost("the step was cancelled or removed before it started")
+            await asyncio.sleep(0)  # This raises the cancellation.
+        if rejection.error_type != "workflow-not-found":
+            raise
+        if step.inputs:
+            raise DeadLetter("the step has no input, because it is a copy or its workflow was deleted") from None
+    return {}
+
+
+async def finish_step(
+    app: App,
+    message: AsyncMessage[str],
+    task: Task[Any, Any, Any],
+    step: StepInfo | Run,
+    value: Any,
+    on_wait: Callable[[], None],
+) -> None:
+    """Ack a step whose function has returned `value`, and store that if the workflow needs it. Waits if necessary."""
+    header = results.header_of(task)
+    note = task.signature.result_body(value, results.RESULT_BYTES_MAX - len(header.encode()))
+    if step.use == "argument" and note.startswith(NO_RESULT):
+        raise DeadLetter(f"the workflow cannot continue: {note.removeprefix(NO_RESULT)}")
+    if isinstance(step, Run):
+        return await commit_when_possible(message, legacy.completion(app, message, task, step, note), on_wait)
+    params = {"receipt": message.receipt, "note": limit_note(note)}
+    if step.use != "none":
+        params["result"] = header + note
+    request, path = message.queue.client.nodes.request, f"{message.queue.path}/complete"
+    return await commit_when_possible(message, lambda key: request("POST", path, params, idempotency_key=key), on_wait)

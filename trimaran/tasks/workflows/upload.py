@@ -1,0 +1,66 @@
+"""Sends a workflow to the cluster."""
+
+from __future__ import annotations
+
+import logging
+from functools import lru_cache
+from typing import Any
+
+from trimaran.client.client import AsyncClient
+from trimaran.client.errors import APIError, NotFound, TooLarge
+from trimaran.tasks.sending import Producer, transact, within_timeout
+from trimaran.tasks.workflows.legacy.planner import first_message
+from trimaran.tasks.workflows.plan import Plan
+
+log = logging.getLogger("trimaran")
+
+
+async def upload(app: Producer, client: AsyncClient, plan: Plan) -> str:
+    """Upload a workflow, which starts once it is complete. Returns the id for its handle."""
+    try:
+        for part in plan.parts():
+            await within_timeout(app, _upload_part(app, client, plan, part))
+    except APIError as rejection:
+        if (remedy := _remedy(rejection)) is None:
+            raise
+        rejection.remedy = remedy
+        if plan.allows_failures:
+            raise
+        message, handle_id = first_message(plan)
+        try:
+            await within_timeout(app, transact(app, client, [message]))
+        except TooLarge:
+            raise rejection from None
+        _warn_once(remedy)
+        return handle_id
+    return plan.handle_id
+
+
+async def _upload_part(app: Producer, client: AsyncClient, plan: Plan, part: dict[str, Any]) -> None:
+    path = f"{client.queue(plan.queue).path}/workflows/{plan.id}"
+    try:
+        await client.nodes.request("POST", path, part)
+    except NotFound as error:
+        if error.error_type != "queue-not-found":
+            raise
+        for name in sorted(plan.queues):
+            try:
+                await client.queue(name).info()
+            except NotFound:
+                await app.create_queue(client.queue(name, str))
+        await client.nodes.request("POST", path, part)
+
+
+def _remedy(rejection: APIError) -> str | None:
+    """Return the remedy for a rejection that a workflow without a record may avoid, and None for any other."""
+    if rejection.status == 403 or rejection.error_type == "queue-not-found":
+        return "Create all queues of the workflow, and allow this access key to send to them"
+    is_unknown_route = rejection.status == 404 and rejection.error_type != "workflow-not-found"
+    if is_unknown_route or rejection.error_type == "upgrade-not-finished":
+        return "Upgrade all nodes, and finish the upgrade to level 9"
+    return None
+
+
+@lru_cache
+def _warn_once(remedy: str) -> None:
+    log.warning("enqueued a workflow without a record in the cluster, so the limits of 0.2.0 apply to it. %s", remedy)
