@@ -108,6 +108,9 @@ bench-sizes: $(VENV)/ready
 bench-backup: $(VENV)/ready
 	$(BIN)/python -m benchmarks.backup $(BACKUP)
 
+bench-workflows: $(VENV)/ready
+	$(BIN)/python -m benchmarks.workflows $(WORKFLOWS)
+
 bench-outbox: $(VENV)/ready
 	@$(BIN)/python -m tests.outbox.postgres
 	$(BIN)/python -m benchmarks.outbox $(OUTBOX)

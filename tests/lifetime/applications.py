@@ -9,7 +9,7 @@ from typing import Any
 from tests.lifetime.aws import ACCOUNT, REGION, Aws, ExpiredReceipt, decode_content, encode_attributes
 from tests.lifetime.client import Client, encode
 from tests.lifetime.contents import KIB, TAG, Content, aws_content
-from tests.lifetime.model import Observed
+from tests.lifetime.model import Observed, WorkflowModel
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S, Queue
 from tests.lifetime.site import DAY_S
 from tests.lifetime.violation import POLL_S, Violation, until_none
@@ -36,6 +36,10 @@ class Application:
 
     async def step(self) -> None:
         raise NotImplementedError
+
+    async def finish(self) -> str:
+        """Continue the work that draining the queues would disturb, and describe the part that remains."""
+        return ""
 
 
 class Worker(Application):
@@ -204,6 +208,70 @@ class Relaying(Application):
         await queue.consume()
 
 
+class Orchestrating(Application):
+    """Runs one stage of a workflow in each step, so that its held messages and results outlast several procedures."""
+
+    async def step(self) -> None:
+        if self.queues[0].model.workflow is not None:
+            await self._run_stage(self.queues[0].model.workflow)
+        elif self.client.site.has_newest_features:
+            await self._upload()
+
+    async def finish(self) -> str:
+        if (workflow := self.queues[0].model.workflow) is None:
+            return ""
+        await self._run_stage(workflow)
+        return workflow.path
+
+    def _current_queue(self, workflow: WorkflowModel) -> Queue:
+        return self.queues[len(workflow.later_stages) % 2]
+
+    async def _upload(self) -> None:
+        home, nodes, protocol = self.queues[0], [], self.rng.choice(("json", "msgpack"))
+        stages = [[home.content() for _ in range(self.rng.choice((1, 2, 6)))] for _ in range(self.rng.choice((2, 16)))]
+        for number, stage in enumerate(stages, 1):
+            name = self.queues[(len(stages) - number) % 2].name
+            nodes += [{"group": len(stage)}, *({"queue": name, "message": encode(each, protocol)} for each in stage)]
+        nodes.insert(0, {"chain": len(nodes)})
+        home.model.workflow = workflow = WorkflowModel(f"{home.path}/workflows/{self.rng.getrandbits(64):x}", stages)
+        for first in range(0, len(nodes), 5):
+            part = {"first": first, "nodes": nodes[first : first + 5], "timeout_ms": YEAR_DAYS * DAY_MS}
+            await self.client.request("POST", workflow.path, part, protocol)
+        await self._await_next_stage(workflow)
+
+    async def _await_next_stage(self, workflow: WorkflowModel) -> None:
+        stage, queue = workflow.later_stages.pop(0), self._current_queue(workflow)
+        queue.model.arriving += map(queue.message, stage)
+
+        async def remaining() -> int:
+            await queue.identify_arrivals()
+            return len(queue.model.arriving)
+
+        await until_none(remaining, "the next steps of the workflow are enqueued")
+        workflow.results = dict.fromkeys(sorted(queue.model.messages))
+
+    async def _run_stage(self, workflow: WorkflowModel) -> None:
+        queue = self._current_queue(workflow)
+        for each in await queue.receive(may_subscribe=False):
+            await self._check(f"{queue.path}/messages/{each}/input", workflow.input)
+            result = self.rng.choice(("", "ü", self.rng.randbytes(10 * KIB).hex()))
+            request = {"receipt": queue.model.messages.pop(each).receipt, "result": result}
+            await self.client.request("POST", f"{queue.path}/complete", request)
+            workflow.results[each] = result
+        if None in workflow.results.values():
+            return
+        workflow.input = [{"members": len(workflow.results)}, *({"result": each} for each in workflow.results.values())]
+        if workflow.later_stages:
+            await self._await_next_stage(workflow)
+        else:
+            await self._check(f"{workflow.path}/result", workflow.input)
+            self.queues[0].model.workflow = None
+
+    async def _check(self, path: str, expected: list[dict]) -> None:
+        if (items := (await self.client.request("GET", path))["items"]) != expected:
+            raise Violation(f"changed: {path} is {items!r:.200}, not {expected!r:.200}")
+
+
 class SqsWorker(Application):
     """Sends through SQS, or through an SNS topic, and receives through SQS or the native API."""
 
@@ -292,6 +360,7 @@ def all_applications(client: Client, seed: str) -> list[Application]:
         Publisher(client, rng("news"), queue("news-archive"), queue("news-feed", SQS_RETENTION_DAYS)),
         Failing(client, rng("mail"), *dead_letters),
         Relaying(client, rng("invoices"), queue("invoices.fifo", fifo=True)),
+        Orchestrating(client, rng("reports"), queue("reports-final", history_ms=30 * DAY_MS), queue("reports-draft")),
         Dying(queue("videos")),
         Pipeline(client, rng("events"), queue("events-raw"), queue("events-parsed")),
         SqsWorker(aws, queue("jobs", SQS_RETENTION_DAYS)),

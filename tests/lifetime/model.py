@@ -43,6 +43,17 @@ class Observed(NamedTuple):
 
 
 @dataclass
+class WorkflowModel:
+    """A chain of groups, which are called stages here."""
+
+    path: str
+    later_stages: list[list[Content]]
+    results: dict[int, str | None] = field(default_factory=dict)
+    """The results of the current stage, by message id."""
+    input: list[dict] = field(default_factory=list)
+
+
+@dataclass
 class QueueModel:
     name: str
     retention_s: float
@@ -51,6 +62,7 @@ class QueueModel:
     last_id: int = 0
     arriving: list[Message] = field(default_factory=list)
     """Messages whose ids are not known yet, because they come from a topic, from another queue or through SQS."""
+    workflow: WorkflowModel | None = None
 
     def _violation(self, text: str) -> Violation:
         return Violation(f"queue {self.name}: {text}")

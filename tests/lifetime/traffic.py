@@ -91,6 +91,8 @@ class Traffic:
     async def drain(self) -> None:
         """Stop the applications, and receive every remaining message."""
         await self.pause()
+        for application in self.applications:
+            await until_none(application.finish, "every application finishes its work")
 
         async def remaining() -> str:
             return "; ".join(filter(None, await asyncio.gather(*(queue.drain() for queue in self.queues))))
