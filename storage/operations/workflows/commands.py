@@ -94,6 +94,7 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
         """See `Command`."""
         return (
             WORKFLOW_ID.fullmatch(self.workflow) is not None
+            and QUEUE_NAME.fullmatch(self.queue) is not None
             and 0 <= self.first < WORKFLOW_NODES_MAX
             and 0 < len(self.nodes) <= BATCH_MESSAGES_MAX
             and 0 < self.timeout_ms <= HOLD_MS_MAX
