@@ -1,1 +1,1 @@
-"""Generates the pages of docs/reference/, one module for each, and api/responses.py. Run it with `make reference`."""
+"""Generates the pages of docs/reference/, one module for each, and api/responses/. Run it with `make reference`."""

@@ -22,8 +22,8 @@ def test_reference_page_is_current(name):
 
 
 def test_response_types_are_current():
-    committed = responses.FILE.read_text(encoding="utf-8")
-    assert committed.splitlines() == responses.render().splitlines(), "api/responses.py is stale: run `make reference`"
+    committed = {path.name: path.read_text(encoding="utf-8") for path in responses.DIRECTORY.glob("*.py")}
+    assert committed == responses.render(), "api/responses/ is stale: run `make reference`"
 
 
 def test_reference_lists_no_former_names():
