@@ -17,6 +17,7 @@ from trimaran.api.console.forms import read_number
 from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.console.workflows import workflow_of_step
 from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import DeadOut, FateOut, HistoryOut, ListedOut, QueueOut, ReasonsOut, RetriedOut
@@ -88,6 +89,7 @@ async def show(visit: Visit) -> web.Response:
         can_retry=message is not None and not why_no_retry(visit, message, queue),
         same_reason=reason_link(visit, message["dead"]) if message is not None and is_dead else {},
         has_priorities=message is not None and not (await read_settings(visit, queue)).groups,
+        workflow=None if message is None else await workflow_of_step(visit, queue, message),
         queue=queue,
         id=message_id,
         message=message,

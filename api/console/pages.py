@@ -22,6 +22,7 @@ from trimaran.api.console import (
     shards,
     sign_in,
     topics,
+    workflows,
 )
 from trimaran.api.console.visit import DIRECTORY, HEADERS, RIGHTS, Page
 from trimaran.api.openapi.route import Handler, Route
@@ -34,6 +35,7 @@ PAGES: tuple[Page, ...] = (
     *settings.PAGES,
     *send.PAGES,
     *message.PAGES,
+    *workflows.PAGES,
     *dead_letters.PAGES,
     *redrive.PAGES,
     *schedules.PAGES,

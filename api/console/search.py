@@ -8,6 +8,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.console.workflows import find_workflow
 from trimaran.api.overview.queue_table import visible_queues
 from trimaran.api.responses import SearchOut
 
@@ -21,6 +22,9 @@ async def show(visit: Visit) -> web.Response:
     reference = _MESSAGE_REFERENCE.fullmatch(text)
     if reference is not None:  # the message page also works for a message that has left its queue
         return visit.redirect(f"/console/queues/{reference[1]}/messages/{reference[2]}")
+    workflow_id, _, queue = text.partition(":")
+    if await find_workflow(visit, queue, workflow_id):  # otherwise it may be a key, such as order:7
+        return visit.redirect(f"/console/queues/{quote(queue, safe='')}/workflows/{workflow_id}")
     found = await visit.read_local("/v1/search", returns=SearchOut, text=text) if text else _NOTHING
     messages, queues = found["messages"], found["queues"]
     others = found["producers"] + found["consumers"]

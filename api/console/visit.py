@@ -261,6 +261,7 @@ CONFIRMATIONS = {
     "redriving": "Redrive started.",
     "stopped": "Redrive stopped. Use Undo to return the messages that were already moved.",
     "undoing": "Undo started.",
+    "workflow-cancelled": "Workflow cancelled, unless it had already finished.",
     "scrubbing": "Scrub started. Each node's last scrub time updates when it finishes.",
     "added": "Node added. It is a learner until it has caught up, and for as long as eight other nodes vote.",
     "removed": "Node removed. It no longer serves requests, so stop its process.",

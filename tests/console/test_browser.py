@@ -10,6 +10,7 @@ from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.browser import AXE, Browser, Tab
 from tests.console.test_pages import populate
+from tests.console.test_workflows import start_failing
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console import pages
 
@@ -24,6 +25,8 @@ PAGES = (
     "/queues/jobs/settings",
     "/queues/jobs/messages/2",
     "/queues/jobs/send?like=2",
+    "/queues/images/workflows",
+    "/queues/images/workflows/w",
     "/dead-letters",
     "/dead-letters/dead",
     "/schedules",
@@ -72,6 +75,7 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
     if not AXE.exists():
         pytest.skip("that everybody can use a page is checked with axe: python -m tests.clients.npm")
     await populate(Visitor(recorded.node))
+    await start_failing(recorded.node)
     for _ in range(3):
         await recorded.step()
     url, found = f"http://127.0.0.1:{recorded.node.port}/console", {}

@@ -32,6 +32,7 @@ async def share(recorded: Recorded, role: str) -> None:
         await do("POST", f"{queue}/messages", {"messages": [{"body": name, "key": "q"}] * 3})
         held = await do("POST", f"{queue}/receive", {"max": 2, "consumer": "q"})
         await do("POST", f"{queue}/nack", {"receipts": [held["messages"][0]["receipt"]], "reason": name})
+        await do("POST", f"{queue}/workflows/{name}", {"name": name, "nodes": [{"group": 0}]})
         await do("PUT", f"/topics/{name}", {})
         await do("PUT", f"/consumers/{name}", {"name": name})
         await do("PUT", f"/schedules/{name}", {"every_ms": 60_000, "queue": name, "message": {"body": name}})
@@ -41,7 +42,7 @@ async def share(recorded: Recorded, role: str) -> None:
 
 
 def pages_of(name: str) -> list[str]:
-    return [page.path.format(queue=name, topic=name, message_id=1) for page in PAGES]
+    return [page.path.format(queue=name, topic=name, message_id=1, workflow=name) for page in PAGES]
 
 
 async def test_caches_do_not_leak_other_tenants_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:

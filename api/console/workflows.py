@@ -1,0 +1,104 @@
+"""The list of a queue's workflows, and the page of one: its progress, its failed steps, retry and cancel."""
+
+from __future__ import annotations
+
+import re
+
+from aiohttp import web
+
+from trimaran.api.console.forms import read_number
+from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.responses import ListedOut, QueueOut, WorkflowOut, WorkflowsOut
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.levels import WORKFLOWS_LEVEL
+from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
+from trimaran.storage.records.workflows import STATUSES, STEP_KEY_PREFIX
+
+PAGE = 50
+"""The number of workflows on a page."""
+_STEP_KEY = re.compile(rf"{STEP_KEY_PREFIX}([^/]+)/[0-9]+")
+
+
+async def show_list(visit: Visit) -> web.Response:
+    """List the workflows that belong to the queue, newest first."""
+    if visit.level < WORKFLOWS_LEVEL:
+        return await _explain_level(visit)
+    name, params = visit.path_params["queue"], visit.request.query
+    filters = {each: params[each] for each in ("status", "start") if params.get(each)}
+    return await visit.render(
+        "queue_workflows.html",
+        queue=await visit.get(path_of(name), returns=QueueOut),
+        found=await visit.get(path_of(name, "workflows"), returns=WorkflowsOut, limit=PAGE, **filters),
+        chosen=filters.get("status", "any"),
+        statuses=("any", *STATUSES),
+    )
+
+
+async def show(visit: Visit) -> web.Response:
+    """Show a workflow."""
+    if visit.level < WORKFLOWS_LEVEL:
+        return await _explain_level(visit)
+    workflow = await visit.get(_api_path(visit), returns=WorkflowOut)
+    steps, failures, is_open = workflow["steps"], workflow["failures"], workflow["ended"] is None
+    dead = [each for each in failures if not (each["removed"] or each["tolerated"])]
+    retryable = [each for each in dead if is_open and "message_id" in each]
+    has_steps_left = steps["total"] > steps["succeeded"] + steps["failed"] + steps["cancelled"]
+    return await visit.render(
+        "workflow.html",
+        workflow=workflow,
+        retryable=retryable,
+        unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
+        redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],
+        can_cancel=is_open or (has_steps_left and workflow["status"] != "cancelled"),
+    )
+
+
+async def post(visit: Visit) -> web.Response:
+    """Retry a dead step, or cancel the workflow."""
+    form = visit.form
+    match form.get("do"):
+        case "retry":
+            path = path_of(form.get("queue", ""), "messages", read_number(form, "message_id"), "retry")
+            await visit.call("POST", path, part=str(read_number(form, "node")))
+            return visit.redirect(visit.request.rel_url.raw_path, "retried")
+        case "cancel":
+            await visit.call("POST", f"{_api_path(visit)}/cancel")
+            return visit.redirect(visit.request.rel_url.raw_path, "workflow-cancelled")
+    raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
+
+
+async def find_workflow(visit: Visit, queue: str, workflow_id: str) -> WorkflowOut | None:
+    """Return a workflow if the visitor can open it now. The arguments may be any text."""
+    if not (queue and WORKFLOW_ID.fullmatch(workflow_id) and visit.sees(queue)) or visit.level < WORKFLOWS_LEVEL:
+        return None
+    try:
+        return await visit.get(path_of(queue, "workflows", workflow_id), returns=WorkflowOut)
+    except (Problem, ClusterError):
+        return None
+
+
+async def workflow_of_step(visit: Visit, queue: str, message: ListedOut) -> WorkflowOut | None:
+    """Return the workflow that a message's key names. Those of release 0.2.0 use such keys too, but have no record."""
+    if (key := _STEP_KEY.fullmatch(message.get("key", ""))) is None:
+        return None
+    return await find_workflow(visit, message["dead"]["queue"] if "dead" in message else queue, key[1])
+
+
+def _api_path(visit: Visit) -> str:
+    return path_of(visit.path_params["queue"], "workflows", visit.path_params["workflow"])
+
+
+async def _explain_level(visit: Visit) -> web.Response:
+    problem = {
+        "title": "Workflows cannot be shown yet",
+        "detail": f"These pages need level {WORKFLOWS_LEVEL}, and the cluster is at level {visit.level}.",
+        "remedy": "Finish the upgrade. The command trimaran cluster upgrade shows the next step.",
+    }
+    return await visit.render("error.html", 409, problem=problem)
+
+
+PAGES = (
+    Page("/console/queues/{queue}/workflows", show_list),
+    Page("/console/queues/{queue}/workflows/{workflow}", show, post),
+)

@@ -1,0 +1,146 @@
+"""The list of a queue's workflows, the page of one, and the ways that lead to it."""
+
+from __future__ import annotations
+
+import html
+import re
+
+import pytest
+
+from tests.api.fake_client import FakeClient, Gateway, gateway
+from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, receipts
+from tests.console.test_pages import HOSTILE
+from tests.console.visitor import Visitor, links, visited
+from tests.storage.harness import at_level
+from trimaran.storage.database.memory_store import MemoryStore
+
+LIST, HERE = "/queues/images/workflows", "/queues/images/workflows/w"
+STEP = {"message": {"body": "x"}}
+
+
+async def start(node: Gateway, workflow: str, *nodes: dict, queue: str = "jobs", name: str = "") -> None:
+    response = await ask(node, "POST", f"/v1/queues/{queue}/workflows/{workflow}", {"name": name, "nodes": list(nodes)})
+    assert response.status == 200, response.document
+    node.client.pass_time(1)
+
+
+async def start_failing(node: Gateway, dead: int = 2, *, text: str = HOSTILE, allow_failures: bool = False) -> None:
+    """Start the workflow `w` of `images`. One of its steps in `fetch` succeeds, and the others end in `fetch-dead`."""
+    await ask(node, "PUT", "/v1/queues/images", {})
+    await ask(node, "PUT", "/v1/queues/fetch-dead", {})
+    await ask(node, "PUT", "/v1/queues/fetch", {"attempts_max": 1, "dead_letter_queue": "fetch-dead"})
+    members = [STEP | {"queue": "fetch", "name": text}] * (dead + 1)
+    group = {"group": len(members), "allow_failures": allow_failures}
+    await start(node, "w", {"chain": len(members) + 2}, group, *members, STEP, queue="images", name=text)
+    first, *others = await receipts(node, "fetch", len(members))
+    await ask(node, "POST", "/v1/queues/fetch/complete", {"receipt": first})
+    await ask(node, "POST", "/v1/queues/fetch/nack", {"receipts": others, "reason": text})
+    node.client.pass_time(1)
+
+
+async def test_workflow_page_shows_progress_and_retries_each_dead_step() -> None:
+    async with visited() as visitor:
+        await start_failing(visitor.node)
+        page = await visitor.get(HERE)
+        assert "1 of 4 steps succeeded" in page.text
+        assert "/queues/fetch-dead/messages/2" in links(page)
+        assert "/dead-letters/fetch-dead" not in links(page)
+        for each in (page, await visitor.get(LIST), await visitor.get("/queues/fetch-dead/messages/1")):
+            assert ("<script>alert(1)" in each.text, "img" in each.tags, "\x1b" in each.text) == (True, False, False)
+        for message_id, counts in (("1", "enqueued 1 dead 1"), ("1", "enqueued 1 dead 1"), ("2", "enqueued 2 dead 0")):
+            assert counts in (await visitor.send(HERE, page.form(do="retry", message_id=message_id))).text
+        for form in ({}, {"do": "retry"}, {"do": "retry", "node": "2", "message_id": "1"}):
+            assert (await visitor.send(HERE, form)).status == 400
+
+
+async def test_workflow_with_unlisted_dead_steps_links_to_the_redrive_and_can_be_cancelled() -> None:
+    async with visited() as visitor:
+        await start_failing(visitor.node, 23)
+        page = await visitor.get(HERE)
+        assert "And 3 more" in page.text
+        assert "/dead-letters/fetch-dead" in links(page)
+        page = await visitor.send(HERE, page.form(do="cancel"))
+        assert (await ask(visitor.node, "GET", f"/v1{HERE}"))["status"] == "cancelled"
+        assert [form for form in page.forms if "do" in form] == []
+
+
+async def test_workflow_page_offers_no_retry_for_a_tolerated_failure() -> None:
+    async with visited() as visitor:
+        await start_failing(visitor.node, allow_failures=True)
+        page = await visitor.get(HERE)
+        assert ("failure allowed" in page.text, "Retry" in page.text) == (True, False)
+
+
+async def test_workflow_page_names_the_queue_that_blocks_it() -> None:
+    async with visited() as visitor:
+        await ask(visitor.node, "PUT", "/v1/queues/gone", {})
+        await start(visitor.node, "w", {"chain": 2}, STEP, STEP | {"queue": "gone"})
+        await ask(visitor.node, "DELETE", "/v1/queues/gone")
+        await ask(visitor.node, "POST", "/v1/queues/jobs/ack", {"receipts": await receipts(visitor.node, "jobs", 1)})
+        visitor.node.client.pass_time(1)
+        assert "full or missing: gone" in (await visitor.get("/queues/jobs/workflows/w")).text
+
+
+async def test_workflow_list_keeps_its_filter_across_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.api.console.workflows.PAGE", 2)
+    async with visited() as visitor:
+        path = "/queues/jobs/workflows"
+        for name in "abcd":
+            await start(visitor.node, name, STEP)
+        await ask(visitor.node, "POST", f"/v1{path}/b/cancel")
+        assert path in links(await visitor.get("/queues/jobs"))
+        first = await visitor.get(f"{path}?status=running")
+        second = await visitor.get(path + html.unescape(re.findall('rel="next" href="(.*?)"', first.source)[0]))
+        assert [re.findall(r'/workflows/(\w)"', page.source) for page in (first, second)] == [["d", "c"], ["a"]]
+        assert (await visitor.get(f"{path}?status=odd")).status == 400
+
+
+async def test_workflow_is_reached_from_its_steps_and_the_search_only_if_it_has_a_record() -> None:
+    async with visited() as visitor:
+        await start_failing(visitor.node)
+        await ask(visitor.node, "POST", "/v1/queues/fetch-dead/messages/1/retry")
+        for path in ("/queues/fetch-dead/messages/2", "/queues/fetch/messages/4"):
+            assert HERE in links(await visitor.get(path))
+        for text in ("w:images", "w:fetch"):
+            assert "1 of 4 steps" in (await visitor.get(f"/search?text={text}")).text
+        for key in ("workflow/old/1", "workflow/", "order:jobs", "a:{b} c"):
+            await ask(visitor.node, "POST", "/v1/queues/jobs/messages", {"body": "plain", "key": key})
+            page = await visitor.get(f"/search?text={key}")
+            assert ("plain" in page.text, "a step of" in page.text) == (True, False), key
+        page = await visitor.get(f"{LIST}/unknown")
+        assert (page.status, "no such workflow" in page.text) == (404, True)
+
+
+async def test_workflow_pages_follow_the_rights_of_the_key() -> None:
+    async with keyed_gateway() as node:
+        await start_failing(node)
+        make_key(node, "TRIADMINADMINADMIN01", "secret", "admin")
+        make_key(node, "TRIVIEWVIEWVIEWVIEW1", "secret", "viewer", "*")
+        make_key(node, "TRISHOPSHOPSHOPSHOP1", "secret", "manager", "fetch*")
+        admin, viewer, partial = (
+            Visitor(node, Authorization=basic(key, "secret"))
+            for key in ("TRIADMINADMINADMIN01", "TRIVIEWVIEWVIEWVIEW1", "TRISHOPSHOPSHOPSHOP1")
+        )
+        page = await viewer.get(HERE)
+        assert (page.status, "Retry" in page.text, "Cancel" in page.text) == (200, False, False)
+        for action in ("retry", "cancel"):
+            assert (await viewer.send(HERE, (await admin.get(HERE)).form(do=action))).status == 403
+        assert (await partial.get("/queues/fetch/workflows/w")).status == 403
+        for path in ("/queues/fetch-dead/messages/1", "/search?text=w:fetch"):
+            page = await partial.get(path)
+            assert (page.status, "images" in page.source) == (200, False)
+        changes = (await ask(node, "GET", "/v1/audit", **admin.headers))["changes"]
+        assert [each for each in changes if each["key"] == "TRISHOPSHOPSHOPSHOP1"] == []
+
+
+async def test_workflow_pages_explain_that_they_need_level_9() -> None:
+    client = FakeClient()
+    client.store = at_level(MemoryStore(), 8)
+    async with gateway(client) as node:
+        visitor = Visitor(node)
+        await ask(node, "PUT", "/v1/queues/images", {})
+        assert LIST not in links(await visitor.get("/queues/images"))
+        assert "No results" in (await visitor.get("/search?text=w:images")).text
+        for path in (LIST, HERE):
+            assert "need level 9" in (await visitor.get(path)).text
