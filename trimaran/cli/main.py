@@ -68,6 +68,7 @@ COMMANDS = {
         "find": ("find:find", "Search for a message, a queue or a consumer."),
         "message": ("message:message", "Show, change or cancel a message; explain why it is waiting."),
         "work": ("work:work", "Run the tasks of an application."),
+        "workflows": ("workflows:workflows", "List, show and cancel workflows."),
         "outbox": ("outbox:outbox", "Relay the messages that an application commits to its database."),
         "transaction": ("transaction:transaction", "Ack, nack, extend and send atomically."),
     },

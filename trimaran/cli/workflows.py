@@ -1,0 +1,129 @@
+"""`trimaran workflows`: lists, shows and cancels workflows."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+from urllib.parse import quote
+
+from cyclopts import App, Parameter
+
+from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, WorkflowSummaryOut
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    Exit,
+    Json,
+    Url,
+    UsageError,
+    print_fields,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+)
+from trimaran.cli.terminal.prompt import Yes, confirm
+
+PAGE = 100
+"""The number of workflows that one request fetches."""
+Workflow = Annotated[str, Parameter(help="ID:QUEUE, with any of the workflow's queues.")]
+Status = Literal["any", "uploading", "running", "succeeded", "failed", "cancelled", "expired"]
+
+workflows = App(
+    name="workflows",
+    help="""List, show and cancel workflows.
+
+    ```
+    trimaran workflows list images --status failed
+    trimaran workflows show w7:images
+    ```
+    """,
+)
+
+
+@workflows.command(name="list")
+def list_(
+    queue: Annotated[str, Parameter(help="The queue that they belong to: usually that of their last step.")],
+    /,
+    *,
+    status: Annotated[Status, Parameter(help="List only the workflows with this status.")] = "any",
+    limit: Annotated[int, Parameter(help="Maximum number of workflows.")] = 100,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """List a queue's workflows, newest first.
+
+    ```
+    trimaran workflows list images --status failed
+    ```
+    """
+    if limit < 1:
+        raise UsageError("--limit must be at least 1")
+    client, path = Client(url), f"{path_of('queue', queue, 'workflows')}?status={status}"
+    found, start = list[WorkflowSummaryOut](), ""
+    while True:
+        page = client.request("GET", f"{path}&limit={min(PAGE, limit - len(found))}{start}", returns=WorkflowsOut)
+        found += page["workflows"]
+        if "next" not in page or len(found) >= limit:
+            break
+        start = f"&start={page['next']}"
+    if json:
+        print_json({**page, "workflows": found})
+    elif not found:
+        print_line(f"No {'' if status == 'any' else f'{status} '}workflows belong to {queue}.")
+    else:
+        print_table(("workflow", "name", "status", "succeeded", "created"), map(_workflow_row, found))
+        if "next" in page:
+            print_stderr("There are more: raise --limit.")
+    return Exit.DONE
+
+
+def _workflow_row(found: WorkflowSummaryOut) -> tuple[object, ...]:
+    progress = f"{found['steps']['succeeded']:,} of {found['steps']['total']:,}"
+    return f"{found['workflow']}:{found['queues'][0]}", found["name"], found["status"], progress, found["created"]
+
+
+@workflows.command
+def show(workflow: Workflow, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Show a workflow's progress and its failed steps. `trimaran message retry` retries a dead step.
+
+    ```
+    trimaran workflows show w7:images
+    ```
+    """
+    found = Client(url).request("GET", _path(workflow), returns=WorkflowOut)
+    if json:
+        print_json(found)
+        return Exit.DONE
+    print_fields({name: value for name, value in found.items() if name != "failures"})
+    if found["failures"]:
+        print_table(("node", "failed step", "state", "queue", "message", "reason"), map(_step_row, found["failures"]))
+    return Exit.DONE
+
+
+def _step_row(step: FailedStepOut) -> tuple[object, ...]:
+    state = "failure allowed" if step["tolerated"] else "removed" if step["removed"] else "dead"
+    return str(step["node"]), step["name"], state, step.get("queue"), str(step.get("message_id", "-")), step["reason"]
+
+
+@workflows.command
+def cancel(workflow: Workflow, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Cancel a workflow, and remove its remaining steps from all queues.
+
+    ```
+    trimaran workflows cancel w7:images --yes
+    ```
+    """
+    client, path = Client(url), _path(workflow)
+    confirm("This removes the workflow's remaining steps, and cannot be undone.", yes=yes)
+    client.request("POST", f"{path}/cancel")
+    found = client.request("GET", path, returns=WorkflowOut)
+    outcome = "is cancelled" if found["status"] == "cancelled" else f"had already ended: {found['status']}"
+    print_json(found) if json else print_line(f"workflow {workflow} {outcome}")
+    return Exit.DONE
+
+
+def _path(workflow: str) -> str:
+    workflow_id, _, queue = workflow.partition(":")
+    if not (workflow_id and queue):
+        raise UsageError("give the workflow as ID:QUEUE, such as w7:images")
+    return path_of("queue", queue, "workflows", quote(workflow_id, safe=""))
