@@ -40,8 +40,8 @@ async def logged(caplog, text):
 async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_queue(
     shop, caplog, monkeypatch, without_record
 ):
-    monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_MIN", 2)
-    monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_PER_S", 0)
+    monkeypatch.setattr("trimaran.tasks.runtime.waiting_steps.WAITING_STEPS_MIN", 2)
+    monkeypatch.setattr("trimaran.tasks.runtime.waiting_steps.WAITING_STEPS_PER_S", 0)
     await shop.second.using(delay=3600).aenqueue()
     jobs = [await shop.chain.aenqueue() for _ in range(4)]
     await logged(caplog, "taking no jobs from queue tasks")
@@ -53,7 +53,7 @@ async def test_waiting_steps_are_limited_and_let_their_worker_drain_the_full_que
 
 @pytest.mark.parametrize("limit", [1, 10], ids=["at the limit", "below the limit"])
 async def test_waiting_step_lets_its_worker_drain_its_own_queue(shop, caplog, monkeypatch, limit, without_record):
-    monkeypatch.setattr("trimaran.tasks.worker.WAITING_STEPS_MIN", limit)
+    monkeypatch.setattr("trimaran.tasks.runtime.waiting_steps.WAITING_STEPS_MIN", limit)
     queue = shop.client.queue("tasks")
     blocker = await shop.second.using(queue="tasks", delay=3600).aenqueue()
 

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -19,7 +19,7 @@ from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
-from trimaran.client.queues import LEASE_S, AsyncQueue
+from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App
 from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
@@ -28,6 +28,7 @@ from trimaran.tasks.running import current_task as current_task
 from trimaran.tasks.runtime import suspects
 from trimaran.tasks.runtime.hook_calls import call_start_hooks, call_stop_hooks, conclude
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
+from trimaran.tasks.runtime.waiting_steps import WaitingStepsLimit
 from trimaran.tasks.schedules import restore_schedules, sync_schedules
 
 CONCURRENCY = 10
@@ -43,10 +44,6 @@ ADJUST_EVERY = 32
 """While at least this many tasks are prefetched, the limit is adjusted only once for this many tasks."""
 RELEASE_INTERVAL_S = 1.0
 """Interval for releasing prefetched tasks that are now waiting behind long-running ones."""
-WAITING_STEPS_MIN = 10
-"""The worker stops fetching from a queue when this many of its steps are waiting, or `concurrency` if that is more."""
-WAITING_STEPS_PER_S, WAITING_STEPS_EXTRA_MAX = 2, 500
-"""That limit grows while steps wait, because the jobs behind them may be the only ones that can free capacity."""
 ERROR_BACKOFF_S = 1.0
 """Delay before fetching again after an error."""
 log = logging.getLogger("trimaran")
@@ -79,10 +76,8 @@ class Worker(Aliased):
         self.app, self.concurrency, self._grace_s = app, concurrency, milliseconds(grace) / 1000
         self._lease, self._name = lease, ""
         self._busy = self._started = 0
-        self._parked: set[AsyncMessage[str]] = set()
+        self._extra_slots: set[AsyncMessage[str]] = set()
         """The waiting steps for which the worker has added a slot."""
-        self._paused: set[AsyncQueue[str]] = set()
-        self._waiting_since_s: dict[str, float] = {}
         self._tasks_max = math.inf
         self._finished_s: deque[float] = deque()
         """The completion times of recently finished tasks."""
@@ -135,8 +130,10 @@ class Worker(Aliased):
                 await asyncio.wait({startup, stop}, return_when=asyncio.FIRST_COMPLETED)
                 if startup.done():
                     await startup
+                    limit = WaitingStepsLimit(self._prefetcher, self.concurrency)
                     while not stop.done():
-                        await self._park_waiting_steps()
+                        await limit.apply(self._runner.waiting)
+                        self._add_slots()
                         await self._adjust_prefetch()
                         await self._prefetcher.release_surplus()
                         await asyncio.wait({stop}, timeout=RELEASE_INTERVAL_S)
@@ -215,7 +212,7 @@ class Worker(Aliased):
 
     def _dispatch(self) -> None:
         """Start prefetched tasks in the free slots."""
-        fetched, slots = self._prefetcher.fetched, self.concurrency + len(self._parked)
+        fetched, slots = self._prefetcher.fetched, self.concurrency + len(self._extra_slots)
         while fetched and self._busy < slots and self._started < self._tasks_max and not self._stop.is_set():
             message = fetched.pop(next(iter(fetched)))
             if not message.is_lost:
@@ -269,7 +266,7 @@ class Worker(Aliased):
         finally:
             self._busy -= 1
             self._runner.waiting.discard(message)
-            self._parked.discard(message)
+            self._extra_slots.discard(message)
             if not (message.is_held and self._runner.is_interrupting):  # Otherwise closing the client releases it.
                 self._prefetcher.unsettled.pop(message.receipt, None)
             self._finished_s.append(time.monotonic())
@@ -296,25 +293,9 @@ class Worker(Aliased):
         """Run a task and settle its message. Returns the execution, unless another process concludes it."""
         return await self._runner.execute(message)
 
-    async def _park_waiting_steps(self) -> None:
-        """Add a slot for each waiting step, as this worker may have to drain the full queue. Limit their number."""
-        counts = Counter(message.queue.name for message in self._runner.waiting)
-        now_s, least = time.monotonic(), max(self.concurrency, WAITING_STEPS_MIN)
-        self._waiting_since_s = {name: self._waiting_since_s.get(name, now_s) for name in counts}
-
-        def limit(name: str) -> int:
-            waited_s = now_s - self._waiting_since_s.get(name, now_s)
-            return least + min(int(WAITING_STEPS_PER_S * waited_s), WAITING_STEPS_EXTRA_MAX)
-
-        for queue in self._prefetcher.queues:
-            if (count := counts[queue.name]) >= limit(queue.name):
-                log.warning("taking no jobs from queue %s for now, because %d of its steps wait", queue.name, count)
-                self._paused.add(queue)
-                await self._prefetcher.remove_queue(queue)
-        for queue in [each for each in self._paused if counts[each.name] + WAITING_STEPS_MIN <= limit(each.name)]:
-            self._paused.remove(queue)
-            await self._prefetcher.add_queue(queue)
-        self._parked = set(self._runner.waiting)
+    def _add_slots(self) -> None:
+        """Add a slot for each waiting step, because this worker may have to drain the full queue."""
+        self._extra_slots = set(self._runner.waiting)
         self._dispatch()
 
     async def _adjust_prefetch(self) -> None:
@@ -322,4 +303,4 @@ class Worker(Aliased):
         since_s = time.monotonic() - PREFETCH_WINDOW_S
         while self._finished_s and self._finished_s[0] < since_s:
             self._finished_s.popleft()
-        await self._prefetcher.resume(self.concurrency + len(self._parked) + max(0, len(self._finished_s) - 1))
+        await self._prefetcher.resume(self.concurrency + len(self._extra_slots) + max(0, len(self._finished_s) - 1))
