@@ -3,6 +3,7 @@
 import asyncio
 import time
 from datetime import UTC, datetime
+from unittest.mock import AsyncMock
 
 import pytest
 from aiohttp import web
@@ -11,7 +12,7 @@ from tests.client.test_nodes import other_server
 from tests.outbox.shop import Shop, bodies, only_postgres, only_sqlite, running, stored, until
 from trimaran import Full, NotFound, TrimaranError, Unavailable
 from trimaran.outbox import Relay, sender
-from trimaran.outbox.relay import open_database
+from trimaran.outbox.relay import _Destination, open_database
 from trimaran.tasks import App
 
 
@@ -212,7 +213,7 @@ async def test_outbox_starts_a_workflow_with_its_last_part_and_parks_only_a_reje
                 outbox.enqueue(app.group(map(echo.bind, texts)).then(echo.using(queue="last")))
 
     async def state():
-        await Relay(shop.url, client.url).drain()
+        await Relay(shop.url, client.url).drain(["last"])
         await client.advance_time(3600)
         listed = (await client.request("GET", "/v1/queues/last/workflows"))["workflows"]
         return shop.count(), [each["status"] for each in listed], len(await bodies(client, "small"))
@@ -222,3 +223,17 @@ async def test_outbox_starts_a_workflow_with_its_last_part_and_parks_only_a_reje
     await client.queue("small").create(body_bytes_max=2048)
     shop.sql("UPDATE trimaran_outbox SET error = NULL")
     assert await state() == (0, ["running", "running"], 6)
+
+
+@pytest.mark.parametrize(
+    ("count", "error", "backoff_s"),
+    [(1, NotFound(404, {}), 2), (1000, NotFound(404, {}), 20), (1000, Unavailable("down", "not_done"), 2)],
+)
+async def test_outbox_backs_off_further_if_many_destinations_are_rejected(tmp_path, count, error, backoff_s):
+    relay = Relay(f"sqlite:///{tmp_path}/unused.db", "http://127.0.0.1:1")
+    destination = _Destination(AsyncMock(sent=0, destination=0, take_turn=AsyncMock(side_effect=error)))
+    relay._destinations = dict.fromkeys(range(count), destination)
+    for _ in range(12):
+        relay._turns[0] = None
+        await relay._serve(destination)
+    assert destination.backoff_s == backoff_s

@@ -10,10 +10,11 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
-from trimaran.client.errors import TrimaranError
+from trimaran.client.errors import APIError, TrimaranError
 from trimaran.client.nodes import Nodes
 from trimaran.client.transport.attempts import JSON
 from trimaran.outbox.database import Database, DatabaseError
+from trimaran.outbox.rows import WORKFLOWS
 from trimaran.outbox.sender import Sender
 from trimaran.outbox.store import ClaimLost, Lag, Store
 
@@ -24,6 +25,8 @@ POLL_S = 0.1
 IDLE_FACTOR = 5
 """After a poll, wait at least this many times its duration, so that a slow query cannot keep the database busy."""
 BACKOFF_MAX_S = 2.0
+REJECTED_TURNS_PER_S = 50
+"""With many destinations, those that the cluster rejects back off further, to about this many turns in total."""
 RETRY_TIMEOUT_S = 1.0
 """After this time, a relay that reaches no node gives up its claim, because another relay may reach one."""
 LOST_CLAIM_PAUSE_S = 10.0
@@ -127,7 +130,7 @@ class Relay:
         It parks invalid rows, and skips destinations that another relay is serving.
 
         Args:
-            queues: Send only the rows for these queues.
+            queues: Send only the rows for these queues, and for the workflows that end in them.
 
         Raises:
             APIError: A destination accepts nothing, for example because it does not exist.
@@ -135,7 +138,8 @@ class Relay:
             DatabaseError: The database cannot be used.
         """
         async with self._connected() as store:
-            names = await store.destinations() if queues is None else [f"queues/{name}" for name in queues]
+            chosen = [kind + name for name in queues or () for kind in ("queues/", WORKFLOWS)]
+            names = await store.destinations() if queues is None else chosen
             senders = [Sender(store, self._nodes, name, asyncio.Event()) for name in names]
             for sender in senders:
                 with suppress(ClaimLost):
@@ -189,7 +193,8 @@ class Relay:
             pause_s = LOST_CLAIM_PAUSE_S
         except Exception as error:
             previous_s = 0.0 if sender.sent > sent else destination.backoff_s
-            pause_s = destination.backoff_s = min(2 * previous_s or POLL_S, BACKOFF_MAX_S)
+            share_s = len(self._destinations) / REJECTED_TURNS_PER_S if isinstance(error, APIError) else 0.0
+            pause_s = destination.backoff_s = min(2 * previous_s or POLL_S, max(BACKOFF_MAX_S, share_s))
             is_bug = not isinstance(error, TrimaranError)
             destination.warning.log("outbox: %r is waiting: %r", sender.destination, str(error), exc_info=is_bug)
         finally:
