@@ -37,8 +37,11 @@ from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.operations.shards import operations as shards
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow
+from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, ReadStepInput, ReadWorkflowResult
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
+from trimaran.storage.records.workflows import decode_workflow
 from trimaran.storage.settings import QueueSettings
 
 START_MS = 1_700_000_000_000
@@ -54,7 +57,7 @@ class Writer:
     def do(self, *operations, session: int = 1) -> None:
         items = []
         for position, operation in enumerate(operations):
-            count = getattr(operation, "count", int(isinstance(operation, schedules.FireSchedule)))
+            count = _message_count(operation)
             block = encode_block([(b"body %d" % each, b"") for each in range(count)]) if count else b""
             items.append(encode_item(session, 10 * len(self.script.payloads) + position + 1, operation, block))
         self.script.payloads.append(encode_entry(self.now_ms, items))
@@ -79,11 +82,19 @@ class Writer:
         return keys.read_u32(self.stored(keys.name_key(queue)))
 
 
+def _message_count(operation) -> int:
+    if isinstance(operation, UploadWorkflow):
+        return len(operation.steps)
+    if isinstance(operation, CompleteStep):
+        return int(operation.has_result)
+    return getattr(operation, "count", int(isinstance(operation, schedules.FireSchedule)))
+
+
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
-    cases += (_restored_acks, _workers)
+    cases += (_restored_acks, _workers, _workflows, _interrupted_workflows)
     return [case().script for case in cases]
 
 
@@ -418,6 +429,52 @@ def _split_child() -> Writer:
     return log
 
 
+def _upload(name: str, *nodes: PlannedNode, first: int = 0) -> UploadWorkflow:
+    return UploadWorkflow("q", name, first, list(nodes), MINUTE_MS)
+
+
+def _workflows() -> Writer:
+    log, step = Writer("workflows that succeed"), PlannedNode("step", queue="q", name="task")
+    log.queue("dead")
+    log.queue("q", attempts_max=1, dead_letter_queue="dead")
+    log.do(quotas.PutQuota(records.Quota("*", stored_bytes=100_000)))
+    head = _upload("w", PlannedNode("chain", 5), step, PlannedNode("group", 2, allows_failures=True))
+    log.do(head, head, _upload("w", step), _upload("w", step, first=4), _upload("none", step, first=1))
+    log.do(_upload("w", step, step, step, first=3))
+    log.do(Receive("q", 1, 0, 1), Nack("q", [Claim(1, 1, 1)]))
+    log.do(redrive.RetryDeadLetter("dead", 1))
+    log.do(Receive("q", 1, 0, 2), CompleteStep("q", 2, 1, True), CompleteStep("q", 2, 2, True, "note"))
+    log.do(Receive("q", 2, 0, 3), Nack("q", [Claim(3, 3, 1)]), Ack("q", [Claim(3, 4, 1)]))
+    log.after(0)
+    log.do(Receive("q", 1, 0, 4))
+    log.after(MINUTE_MS)
+    log.do(CompleteStep("q", 5, 4, True))
+    log.after(0)
+    log.do(_upload("next", PlannedNode("chain", 8), *[step] * 8), Receive("q", 1, 0, 5), CompleteStep("q", 6, 5, True))
+    for _ in range(2):
+        log.after(15 * DAY_MS)
+    return log
+
+
+def _interrupted_workflows() -> Writer:
+    log, step = Writer("workflows that are blocked, cancelled and deleted"), PlannedNode("step", queue="small")
+    log.queue("q")
+    log.queue("small", messages_max=2)
+    log.do(_upload("incomplete", PlannedNode("chain", 2), step), _upload("empty", PlannedNode("group")))
+    log.do(_upload("wide", PlannedNode("group", 9), *[step] * 9), _upload("refused", step))
+    log.after(0, steps_max=3, times=4)
+    for operation in (messages.CancelMessage("small", 1), queues.PurgeQueue("small"), CancelWorkflow("small", "wide")):
+        log.do(operation)
+        log.after(MINUTE_MS)
+    log.queue("small", messages_max=2, overflow="drop_oldest")
+    log.do(_upload("evicted", PlannedNode("group", 3), *[step] * 3))
+    log.after(0)
+    log.do(queues.DeleteQueue("q"), CancelWorkflow("small", "evicted"))
+    log.after(0, steps_max=2)
+    log.after(0)
+    return log
+
+
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
@@ -461,3 +518,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
         yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])
     yield from map(schedules.GetSchedule, names(keys.SCHEDULES))
+    for workflow in [decode_workflow(value) for key, value in state.items() if key.startswith(b"Cw")][:3]:
+        queue = workflow.queues[-1]
+        yield from (GetWorkflow(queue, workflow.id), ReadWorkflowResult(queue, workflow.id), ListWorkflows(queue, 1))
+        yield from (ReadStepInput(queue, message_id) for message_id in (1, 7))

@@ -26,7 +26,7 @@ from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.summary import digest_of
-from trimaran.storage.records import shards
+from trimaran.storage.records import shards, workflows
 
 __all__ = [
     "LEVEL_MAX",
@@ -111,6 +111,9 @@ STORED = {
     "record: subscription": records.Subscription,
     "record: topic": records.Topic,
     "record: usage": records.Usage,
+    "record: workflow": workflows.Workflow,
+    "record: workflow home": workflows.Home,
+    "record: workflow node": workflows.Node,
     "file: identity": identity.Identity,
     "file: segment head": log_format.SegmentHeader,
     "file: segment tail": log_format.Footer,

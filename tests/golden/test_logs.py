@@ -17,6 +17,8 @@ NOT_FROM_RULES = {
     "redrive_filter": "the leader or a query finds that a stored filter does not compile",
     "routes_not_found": "only a query gives it",
     "upgrade_not_finished": "the leader or a gateway refuses to propose an operation above the level",
+    "workflow_cancelled": "only a query gives it",
+    "workflow_has_no_result": "only a query gives it",
 }
 """Refusals that no rule can give, so no log can reach them."""
 

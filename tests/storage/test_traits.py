@@ -22,6 +22,7 @@ def commands(condition):
 
 def test_paused_cluster_refuses_what_moves_or_expires_messages():
     refused = {"Send", "Receive", "Publish", "Transaction", "RunTimers", "FireSchedule", "StepRedrive"}
+    refused |= {"UploadWorkflow", "CompleteStep"}
     assert commands(lambda traits: not traits.runs_while_paused) == refused
 
 

@@ -19,8 +19,8 @@ ENTRIES = range(1, FILES * ENTRIES_IN_A_FILE + 1)
 class Backlog:
     """A store whose files are full of messages, on a clock that is stepped."""
 
-    def __init__(self, directory: Path) -> None:
-        self.store = DiskStore(directory, bytes_max=64 << 20)
+    def __init__(self, directory: Path, bytes_max: int = 64 << 20) -> None:
+        self.store = DiskStore(directory, bytes_max=bytes_max)
         self.now_s = 0.0
 
     def fill(self) -> None:

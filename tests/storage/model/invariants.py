@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from tests.storage.model.naive import Naive, in_order
+from tests.storage.model.workflow_invariants import check_workflows
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.limits import KEY_BYTES
@@ -134,6 +135,7 @@ def check_records(store: Store) -> None:
     check_filter_indexes(store, queues)
     check_lifetimes(store, queues)
     check_topic_dedups(store)
+    check_workflows(store, all_timers)
     activities = {(records.decode_activity(value).check_ms, key[1:]) for key, value in store.scan(b"X")}
     assert activities == timers_of_kind(store, keys.TIMER_UNUSED)
     temporary = {queue.name.encode() for queue in queues.values() if queue.settings.delete_unused_after_ms}
