@@ -34,6 +34,7 @@ from trimaran.storage.operations.search import (
 from trimaran.storage.placement import listed
 from trimaran.storage.queries import browse, content, leases
 from trimaran.storage.queries.messages import keyed_after
+from trimaran.storage.records.workflows import workflow_key
 
 QUEUES_LOOKED_AT = 200
 """Maximum queues in one query. It blocks the replica for about a millisecond."""
@@ -119,7 +120,10 @@ def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tu
         key, record = found
         number, rest = int.from_bytes(key[1:5]), key[5:]
         yield number, rest, record
-        if rest <= end:  # otherwise the seek fell into a lower queue, past `end`: seek that queue again
+        if prefix == keys.CHUNKS and state.get(workflow_key(number)) is not None:  # skip all workflows up to a queue
+            queue = state.floor(keys.queue_key(0)[:1], key[1:5])
+            number = -1 if queue is None else int.from_bytes(queue[0][1:])
+        elif rest <= end:  # otherwise the seek fell into a lower queue, past `end`: seek that queue again
             number -= 1
 
 

@@ -1,4 +1,4 @@
-"""The records of workflows, and their keys. `docs/internals/workflows.md` explains how they work together.
+"""The records of workflows, and their keys. `docs/internals/workflow-engine.md` explains how they work together.
 
 Cq NAME                    Home      totals of the workflows that belong to a queue; absent if it has none
 Cl HOME STATUS NUMBER      -         the workflows of a home, by status
@@ -18,7 +18,6 @@ from typing import Literal, get_args
 
 import msgspec
 
-from trimaran.storage.keys import u32
 from trimaran.storage.options import Options
 
 HOMES = b"Cq"
@@ -157,7 +156,7 @@ def home_key(queue: str) -> bytes:
 
 def listing_prefix(home: int, status: Status | None = None) -> bytes:
     """Prefix of the index of a home's workflows, or of those with one status."""
-    return b"Cl" + u32(home) + (b"" if status is None else bytes([STATUSES.index(status)]))
+    return b"Cl" + home.to_bytes(4) + (b"" if status is None else bytes([STATUSES.index(status)]))
 
 
 def id_key(workflow_id: str) -> bytes:
@@ -167,22 +166,22 @@ def id_key(workflow_id: str) -> bytes:
 
 def workflow_key(number: int) -> bytes:
     """Key of a workflow."""
-    return b"Cw" + u32(number)
+    return b"Cw" + number.to_bytes(4)
 
 
 def node_key(number: int, node: int) -> bytes:
     """Key of a node."""
-    return b"Cn" + u32(number) + u32(node)
+    return b"Cn" + number.to_bytes(4) + node.to_bytes(4)
 
 
 def agenda_prefix(number: int) -> bytes:
     """Prefix of a workflow's agenda."""
-    return b"Ca" + u32(number)
+    return b"Ca" + number.to_bytes(4)
 
 
 def failures_prefix(number: int) -> bytes:
     """Prefix of the index of a workflow's dead and failed steps."""
-    return b"Cf" + u32(number)
+    return b"Cf" + number.to_bytes(4)
 
 
 def blocked_prefix(queue: str) -> bytes:

@@ -1,1 +1,1 @@
-"""The rules of workflows. `docs/internals/workflows.md` explains the design."""
+"""The rules of workflows. `docs/internals/workflow-engine.md` explains the design."""

@@ -62,7 +62,8 @@ def _unblock_step(work: UnitOfWork, key: bytes) -> bool:
         with OpenWorkflow(work, record) as workflow:
             workflow.fail_step(step, "failed", "its queue was deleted, and that name now belongs to another shard")
         return True
-    if queue is None or make_room(work, queue, 1, message.blocks[0].size) is not None:
+    # An empty queue takes any step, because its `bytes_max` may have been lowered since the upload.
+    if queue is None or (queue.messages and make_room(work, queue, 1, message.blocks[0].size) is not None):
         return False
     with OpenWorkflow(work, read_workflow(work.state, record.number)) as workflow:
         _send(work, workflow, step, queue, message)

@@ -22,6 +22,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import ListQuotas, PutQuota
+from trimaran.storage.operations.search import SearchMessages
 from trimaran.storage.operations.shards.operations import BeginSplit, CleanUpSplit, EndSplit, Fence
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode
@@ -93,6 +94,22 @@ def test_workflow_bytes_count_towards_a_quota_until_it_ends(shard):
     assert shard.ask(ListQuotas()).used[0].stored_bytes > 120_000
     finish(shard, "r", b"kept")
     assert shard.ask(ListQuotas()).used[0].stored_bytes == 0
+
+
+def test_workflows_do_not_slow_the_search_for_a_message_id(shard):
+    for number in range(300):
+        shard.do(*upload_of(chain(step(), step()), f"w{number}"))
+    found = shard.ask(SearchMessages("", "id", 2))
+    assert ([each.queue for each in found.messages], found.next_start) == (["q"], None)
+
+
+def test_workflow_step_above_a_lowered_bytes_max_does_not_block_its_queue_forever(shard):
+    shard.do(*upload_of(chain(step("r"), group(step(), step(body=bytes(5000)), step()))))
+    shard.queue(bytes_max=2000)
+    finish(shard, "r")
+    assert shard.ask(GetQueue("q")).ready == 1
+    finish(shard)
+    assert shard.status() == "succeeded"
 
 
 def test_workflow_keeps_a_split_from_separating_its_queues(shard):
