@@ -414,9 +414,9 @@ WORKFLOW_NAME_BYTES_MAX = 200
 WORKFLOW_RESULT_BYTES_MAX = 1024 * 1024
 """Maximum size of one step's result: that of the largest message."""
 
-WORKFLOW_RESULT_QUOTA_FACTOR = 2
-"""Results are accepted up to this multiple of a `stored_bytes` quota. Workflows free their space only by finishing, so
-they must be able to finish when producers have used up the quota.
+WORKFLOW_QUOTA_FACTOR = 2
+"""Results and later steps may fill this multiple of a `stored_bytes` quota. Workflows free their space only by
+finishing, so they must be able to finish when producers have used up the quota.
 """
 
 WORKFLOW_OPERATION_STEPS = 8
@@ -425,9 +425,12 @@ WORKFLOW_OPERATION_STEPS = 8
 WORKFLOW_BLOCKED_CHECK_MS = 1000
 """How often a full queue is checked for its blocked steps. Completing a step in that queue checks it too."""
 
+WORKFLOW_NODE_BYTES = 100
+"""About the size of a node's record. It counts towards the size of a finished workflow, with the results."""
+
 WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN = NOTES_BYTES_MAX, 10 * 60 * 1000
-"""A finished workflow that would bring the results of its queue's finished workflows above this size is kept only for
-this time. Such results count towards no quota.
+"""A finished workflow that would bring its queue's finished workflows above this size is kept only for this time.
+They count towards no quota.
 """
 
 QUOTAS_MAX = 100

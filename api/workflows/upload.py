@@ -60,6 +60,9 @@ class PackedWorkflowNodeIn(_Node):
 class _Part(RequestBody, kw_only=True):
     first: Annotated[_Number, describe("The number of nodes that earlier requests have uploaded.")] = 0
     name: _Label = ""
+    total_bytes: Annotated[
+        int, msgspec.Meta(ge=0, le=2**50, description="About the size of all messages. Quotas check it at once.")
+    ] = 0
     timeout_ms: Annotated[
         int, msgspec.Meta(ge=1, le=HOLD_MS_MAX, description="An incomplete workflow waits this long for more nodes.")
     ] = TIMEOUT_MS
@@ -73,7 +76,7 @@ class WorkflowPartIn(_Part):
 
     def members(self) -> int:
         """Count the given fields, and those of the nodes."""
-        own = 1 + bool(self.first) + bool(self.name) + (self.timeout_ms != TIMEOUT_MS)
+        own = 1 + bool(self.first) + bool(self.total_bytes) + bool(self.name) + (self.timeout_ms != TIMEOUT_MS)
         return own + sum([node.members() for node in self.nodes])
 
 
@@ -106,7 +109,7 @@ async def upload_workflow(request: web.Request) -> web.Response:
         nodes.append(_planned(node, place, queue))
         if node.message is not UNSET:
             messages.append(encode_message(node.message, f"{place}.message"))
-    operation = UploadWorkflow(queue, workflow, params.first, nodes, params.timeout_ms, params.name)
+    operation = UploadWorkflow(queue, workflow, params.first, nodes, params.timeout_ms, params.name, params.total_bytes)
     block = encode_block(messages)
     if len(block) + len(msgspec.msgpack.encode(operation)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)

@@ -25,7 +25,7 @@ from trimaran.storage.operations.workflows.queries import (
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.records import workflows as stored
 from trimaran.storage.records.workflows import NO_NODE, STATUSES, NodeState, Workflow
-from trimaran.storage.work.workflow_steps import find_step
+from trimaran.storage.work.workflow_steps import find_step, is_cancelled
 from trimaran.storage.work.workflows import (
     find_content,
     find_home,
@@ -90,11 +90,11 @@ def _read_input(state: State, query: ReadStepInput) -> tuple[Outcome, bytes]:
         return Refused(refusals.QUEUE_NOT_FOUND), b""
     if not 0 <= query.message_id < ID_END or (message := find_message(state, queue, query.message_id)) is None:
         return Refused(refusals.MESSAGE_NOT_FOUND), b""
+    if is_cancelled(state, message[1]):
+        return Refused(refusals.WORKFLOW_CANCELLED), b""
     if (found := find_step(state, queue.number, message[0], message[1])) is None:
         return Refused(refusals.WORKFLOW_NOT_FOUND), b""
     workflow, step = found
-    if workflow.is_cancelled:
-        return Refused(refusals.WORKFLOW_CANCELLED), b""
     if query.only_checks or step.source == NO_NODE:
         return ResultPage([]), b""
     return _read_result(state, workflow, step.source, query.start, only_final=False)

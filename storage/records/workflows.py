@@ -18,6 +18,7 @@ from typing import Literal, get_args
 
 import msgspec
 
+from trimaran.storage.limits import WORKFLOW_NODE_BYTES
 from trimaran.storage.options import Options
 
 HOMES = b"Cq"
@@ -99,6 +100,11 @@ class Workflow(msgspec.Struct, array_like=True):
     """When it is deleted, in the phases `UPLOADING` and `KEPT`."""
     due_ms: int = 0
     """The due time of its timer; 0 if it has none."""
+
+    @property
+    def kept_bytes(self) -> int:
+        """Its size once it has finished."""
+        return self.bytes + WORKFLOW_NODE_BYTES * self.uploaded
 
     @property
     def status(self) -> Status:

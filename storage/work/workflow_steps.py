@@ -12,7 +12,7 @@ from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Ending, Node, NodeState, Workflow
 from trimaran.storage.work import history
 from trimaran.storage.work.interfaces import ChunkHandle, Work
-from trimaran.storage.work.workflows import OpenWorkflow, find_workflow, read_node
+from trimaran.storage.work.workflows import OpenWorkflow, find_record, find_workflow, read_node
 
 _STEP_KEY = re.compile(STEP_KEY_PREFIX + r"([^/]+)/([0-9]{1,9})")
 _PURGED = "purged"
@@ -31,6 +31,12 @@ def find_step(state: State, queue_number: int, chunk_id: int, chunk: Chunk) -> t
         return None
     step = read_node(state, workflow, int(parts[2]))
     return (workflow, step) if (step.queue_number, step.message_id) == (queue_number, chunk_id) else None
+
+
+def is_cancelled(state: State, chunk: Chunk) -> bool:
+    """Whether a message's key names a cancelled workflow, even if it is a copy or the workflow is being deleted."""
+    parts = None if chunk.extras is None else _STEP_KEY.fullmatch(chunk.extras.key)
+    return parts is not None and (workflow := find_record(state, parts[1])) is not None and workflow.is_cancelled
 
 
 def changed(chunk: ChunkHandle) -> None:

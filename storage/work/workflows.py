@@ -37,11 +37,16 @@ def read_workflow(state: State, number: int) -> Workflow:
     return stored.decode_workflow(found)
 
 
+def find_record(state: State, workflow_id: str) -> Workflow | None:
+    """Return the workflow with this id even if it is being deleted, or None."""
+    number = state.get(stored.id_key(workflow_id))
+    return None if number is None else read_workflow(state, keys.read_u32(number))
+
+
 def find_workflow(state: State, workflow_id: str) -> Workflow | None:
     """Return the workflow with this id, or None."""
-    number = state.get(stored.id_key(workflow_id))
-    workflow = None if number is None else read_workflow(state, keys.read_u32(number))
-    return workflow if workflow is not None and home_of(state, workflow) is not None else None
+    workflow = find_record(state, workflow_id)
+    return workflow if workflow and workflow.phase is not Phase.DELETING and home_of(state, workflow) else None
 
 
 def find_workflow_through(state: State, ownership: Ownership | None, queue: str, workflow_id: str) -> Workflow | None:
@@ -90,6 +95,8 @@ class OpenWorkflow:
         key = stored.workflow_key(self.record.number)
         if self.is_deleted:
             self.work.state.delete(key)
+            if self.work.state.get(id_key := stored.id_key(self.record.id)) == key[-4:]:  # or else it has been reused
+                self.work.state.delete(id_key)
         else:
             self.work.state.put(key, records.encode(self.record))
 
@@ -175,15 +182,12 @@ class OpenWorkflow:
         state, record, key = self.work.state, self.record, self._listing_key()
         if key == self._listed:
             return
-        id_key = stored.id_key(record.id)
         if self._listed is None:
-            state.put(id_key, u32(record.number))
+            state.put(stored.id_key(record.id), u32(record.number))
         else:
             state.delete(self._listed)
         if key is not None:
             state.put(key, PRESENT)
-        elif state.get(id_key) == u32(record.number):  # the id has been free since the deletion of its queue
-            state.delete(id_key)
         for queue in record.queues:
             self.work.ended.setdefault(queue, []).append(range(waiter_id(record), waiter_id(record) + 1))
 
@@ -192,7 +196,7 @@ class OpenWorkflow:
         record = self.record
         if record.phase < Phase.KEPT:
             return 1, record.uploaded, record.bytes, 0
-        return (1, 0, 0, record.bytes) if record.phase is Phase.KEPT else (0, 0, 0, 0)
+        return (1, 0, 0, record.kept_bytes) if record.phase is Phase.KEPT else (0, 0, 0, 0)
 
     def _update_home(self) -> None:
         work, queue, share = self.work, self.record.queues[0], self._share()

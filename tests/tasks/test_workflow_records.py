@@ -8,7 +8,7 @@ import pytest
 
 from tests.client.release.__main__ import HERE
 from tests.tasks.test_workflows import assert_cleans_up, shop
-from trimaran import Conflict, Full
+from trimaran import APIError, Conflict, Full
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, TaskFailed, Worker
 from trimaran.tasks.workflows import plan, upload
@@ -148,6 +148,19 @@ async def test_copy_of_a_step_does_not_continue_the_workflow():
         with pytest.raises(TaskFailed, match="it is a copy"):
             await t.same.ajob(await queue.send(step["body"], key=step["key"])).result(20)
         assert await counts(client, job) == {"succeeded": 1, "enqueued": 1}
+        await job.cancel()
+        await queue.send(step["body"], key=step["key"])
+        await client.run_until_idle()
+        assert ([each["state"] for each in await queue.peek()], len(t.runs)) == (["dead"], 1)
+
+
+async def test_workflow_above_its_quota_leaves_no_part_behind():
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        await client.request("PUT", "/v1/quotas/tasks", {"stored_bytes": 2**20})
+        with pytest.raises(APIError, match="larger than the whole stored_bytes quota"):
+            await app.group([t.same.bind("x" * 400_000)] * 3).aenqueue()
+        assert (await client.request("GET", "/v1/queues/tasks/workflows"))["workflows"] == []
 
 
 async def test_workflow_that_needs_a_record_names_the_missing_upgrade(without_record, caplog):

@@ -126,4 +126,6 @@ def _path(workflow: str) -> str:
     workflow_id, _, queue = workflow.partition(":")
     if not (workflow_id and queue):
         raise UsageError("give the workflow as ID:QUEUE, such as w7:images")
+    if ":" in queue:
+        raise UsageError("a workflow with such an id has no record in the cluster: use app.workflow(id) in Python")
     return path_of("queue", queue, "workflows", quote(workflow_id, safe=""))

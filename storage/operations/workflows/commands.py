@@ -83,6 +83,8 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
     timeout_ms: int
     """An incomplete workflow is deleted unless more nodes arrive within this time."""
     name: str = ""
+    total_bytes: int = 0
+    """An estimate of the size of all its messages, so that a quota can refuse the first part."""
 
     @property
     def steps(self) -> list[PlannedNode]:
@@ -97,6 +99,7 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
             and QUEUE_NAME.fullmatch(self.queue) is not None
             and 0 <= self.first < WORKFLOW_NODES_MAX
             and 0 < len(self.nodes) <= BATCH_MESSAGES_MAX
+            and self.total_bytes >= 0
             and 0 < self.timeout_ms <= HOLD_MS_MAX
             and fits(self.name, WORKFLOW_NAME_BYTES_MAX)
             and all(node.is_valid for node in self.nodes)

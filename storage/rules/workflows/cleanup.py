@@ -5,7 +5,7 @@ from __future__ import annotations
 from trimaran.storage import keys
 from trimaran.storage.limits import HISTORY_MS, WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN
 from trimaran.storage.operations.messages import CancelMessage
-from trimaran.storage.records.workflows import NodeState, Phase, home_key, listing_prefix, node_key
+from trimaran.storage.records.workflows import Node, NodeState, Phase, home_key, listing_prefix, node_key
 from trimaran.storage.rules.messages import cancel_message
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
@@ -31,13 +31,17 @@ def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
         workflow.put(node, NodeState.CANCELLED)
     if record.is_cancelled:
         workflow.unschedule(node)
-        if node.queue_number:
-            queue, node.queue_number = work.queue_by_number(node.queue_number), 0
-            workflow.put(node)  # first, so that the removal does not open the workflow again
-            if queue is not None:
-                cancel_message(work, CancelMessage(queue.name, node.message_id))
+        _remove_message(work, workflow, node)
     if record.cursor == record.uploaded:
-        record.phase, record.expires_ms = Phase.KEPT, work.now_ms + _kept_ms(work, record.queues[0], record.bytes)
+        record.phase, record.expires_ms = Phase.KEPT, work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
+
+
+def _remove_message(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
+    if step.queue_number:
+        queue, step.queue_number = work.queue_by_number(step.queue_number), 0
+        workflow.put(step)  # first, so that the removal does not open the workflow again
+        if queue is not None:
+            cancel_message(work, CancelMessage(queue.name, step.message_id))
 
 
 def _kept_ms(work: UnitOfWork, name: str, size: int) -> int:
@@ -45,17 +49,19 @@ def _kept_ms(work: UnitOfWork, name: str, size: int) -> int:
     assert queue is not None, "a workflow stops when its queue is deleted"
     assert home is not None, "a queue with a workflow has a home"
     kept_ms = queue.settings.history_ms or HISTORY_MS
-    return min(kept_ms, WORKFLOW_KEPT_MS_MIN) if size and home.kept_bytes + size > WORKFLOW_KEPT_BYTES_MAX else kept_ms
+    return min(kept_ms, WORKFLOW_KEPT_MS_MIN) if home.kept_bytes + size > WORKFLOW_KEPT_BYTES_MAX else kept_ms
 
 
-def delete_next(workflow: OpenWorkflow) -> None:
-    """Delete the next node. If its message still exists, that becomes an ordinary message."""
+def delete_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
+    """Delete the next node. Its message stays as an ordinary one, unless the workflow was cancelled."""
     node = workflow.node(workflow.record.cursor)
     workflow.record.cursor += 1
     contents.discard(workflow, node)
+    if workflow.record.is_cancelled:
+        _remove_message(work, workflow, node)
     workflow.unindex(node)
     workflow.unschedule(node)
-    workflow.work.state.delete(node_key(workflow.record.number, node.number))
+    work.state.delete(node_key(workflow.record.number, node.number))
 
 
 def queue_deleted(work: UnitOfWork, name: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from trimaran.storage import keys
-from trimaran.storage.limits import WORKFLOW_BLOCKED_CHECK_MS
+from trimaran.storage.limits import WORKFLOW_BLOCKED_CHECK_MS, WORKFLOW_QUOTA_FACTOR
 from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Node, NodeState, Phase, Workflow, blocked_prefix
 from trimaran.storage.rules.batches import PLAIN
@@ -13,6 +13,7 @@ from trimaran.storage.rules.capacity import make_room
 from trimaran.storage.rules.send import send_stored
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.rules.workflows import contents
+from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
 from trimaran.storage.work.workflows import OpenWorkflow, find_content, home_of, read_node, read_workflow
 
@@ -23,8 +24,9 @@ STEP_COST = 2
 def enqueue(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
     """Enqueue a step, or block it. It does not overtake the blocked steps of its queue."""
     queue, message = work.queue(step.queue), _message_of(work, workflow.record, step)
-    is_first = work.state.first(blocked_prefix(step.queue)) is None
-    if is_first and queue and queue.has_capacity(1, message.blocks[0].size) and _is_here(work, workflow.record, step):
+    is_first, size = work.state.first(blocked_prefix(step.queue)) is None, message.blocks[0].size
+    fits = queue is not None and queue.has_capacity(1, size) and not _exceeds_quota(work, queue, size)
+    if is_first and queue and fits and _is_here(work, workflow.record, step):
         _send(work, workflow, step, queue, message)
         return
     workflow.put(step, NodeState.BLOCKED)
@@ -62,12 +64,23 @@ def _unblock_step(work: UnitOfWork, key: bytes) -> bool:
         with OpenWorkflow(work, record) as workflow:
             workflow.fail_step(step, "failed", "its queue was deleted, and that name now belongs to another shard")
         return True
-    # An empty queue takes any step, because its `bytes_max` may have been lowered since the upload.
-    if queue is None or (queue.messages and make_room(work, queue, 1, message.blocks[0].size) is not None):
+    # An empty queue takes any step, so that no limit can block the others behind it forever.
+    size = message.blocks[0].size
+    if queue is None or (queue.messages and (_exceeds_quota(work, queue, size) or make_room(work, queue, 1, size))):
         return False
     with OpenWorkflow(work, read_workflow(work.state, record.number)) as workflow:
         _send(work, workflow, step, queue, message)
     return True
+
+
+def _exceeds_quota(work: UnitOfWork, queue: Queue, size: int) -> bool:
+    if not work.shard.quotas:
+        return False
+    more_size, more = work.uncounted_growth(queue)
+    refused = usage.refuse_bytes(
+        work, queue.name, queue.owner, size + more_size, 1 + more, factor=WORKFLOW_QUOTA_FACTOR
+    )
+    return refused is not None
 
 
 def _is_here(work: UnitOfWork, record: Workflow, step: Node) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage.levels import WORKFLOWS_LEVEL
-from trimaran.storage.limits import WORKFLOW_RESULT_BYTES_MAX, WORKFLOW_RESULT_QUOTA_FACTOR
+from trimaran.storage.limits import WORKFLOW_QUOTA_FACTOR, WORKFLOW_RESULT_BYTES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, STALE_RECEIPT, WORKFLOW_NOT_FOUND, Refused
@@ -87,7 +87,7 @@ def _check_quota(work: UnitOfWork, workflow: OpenWorkflow, result: ParsedBlock |
     if result is None or not work.shard.quotas or (home := home_of(work.state, workflow.record)) is None:
         return None
     name = workflow.record.queues[0]
-    return usage.refuse_bytes(work, name, home.owner, result.sizes[0], 0, factor=WORKFLOW_RESULT_QUOTA_FACTOR)
+    return usage.refuse_bytes(work, name, home.owner, result.sizes[0], 0, factor=WORKFLOW_QUOTA_FACTOR)
 
 
 def _succeed(

@@ -39,8 +39,8 @@ def advance(work: UnitOfWork, workflow: OpenWorkflow, steps_max: int = WORKFLOW_
             cleanup.close_next(work, workflow)
             steps += STEP_COST if record.is_cancelled else 1
         elif record.phase is Phase.DELETING and not workflow.is_deleted:
-            cleanup.delete_next(workflow)
-            steps += 1
+            cleanup.delete_next(work, workflow)
+            steps += STEP_COST if record.is_cancelled else 1
         else:
             break
     return steps

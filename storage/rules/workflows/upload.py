@@ -143,10 +143,15 @@ def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue]
         sizes[step.queue].append(size)
     needs = {name: (sum(each), len(each)) for name, each in sizes.items()}
     needs[operation.queue] = sum(block.sizes), len(operation.nodes)
+    if not operation.first:  # an upload that stopped halfway would hold the quota until its timeout
+        needs[operation.queue] = max(sum(block.sizes), operation.total_bytes), 1 + operation.nodes[0].descendants
     for name, (size, count) in needs.items():
         more_size, more = work.uncounted_growth(queues[name])
         if (refused := usage.refuse_bytes(work, name, queues[name].owner, size + more_size, count + more)) is not None:
-            return refused
+            if size + count * usage.message_overhead(work.state, refused.queue) <= refused.limit:
+                return refused
+            detail = f"the workflow is larger than the whole stored_bytes quota of {refused.queue}"
+            return Refused(refusals.WORKFLOW_INVALID, refused.limit, detail=detail)
     return None
 
 

@@ -34,11 +34,11 @@ def check_workflows(store: Store, timers: list[tuple[int, bytes, bytes]]) -> Non
         if record.due_ms:
             dues.add((record.due_ms, keys.TIMER_WORKFLOW, u32(record.home) + number))
         _check_chunks(store, record, nodes)
+        if found.get(stored.id_key(record.id)) == number:
+            required.add(stored.id_key(record.id))
         if record.phase is Phase.DELETING:
             continue
         required.add(stored.listing_prefix(record.home, record.status) + number)
-        if found.get(stored.id_key(record.id)) == number:
-            required.add(stored.id_key(record.id))
         if total is None or total.number != record.home:
             assert (keys.TIMER_WORKFLOW_HOME, u32(record.home)) in subjects
             continue
@@ -58,7 +58,7 @@ def check_workflows(store: Store, timers: list[tuple[int, bytes, bytes]]) -> Non
 def _add(total: Home, record: Workflow) -> None:
     total.workflows += 1
     if record.phase is Phase.KEPT:
-        total.kept_bytes += record.bytes
+        total.kept_bytes += record.bytes + 100 * record.uploaded
     else:
         total.nodes += record.uploaded
         total.bytes += record.bytes

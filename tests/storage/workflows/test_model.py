@@ -276,6 +276,8 @@ class Comparison(Shard):
 
     def finish(self):
         """Remove all limits. Then no step is blocked, and every workflow ends without a cancellation."""
+        for pattern in "*a":
+            self.do(DeleteQuota(pattern))
         for name in QUEUES:
             existing = find_queue(self.store, name)
             self.queue(name, fifo=existing is not None and existing.settings.fifo)

@@ -112,6 +112,53 @@ def test_workflow_step_above_a_lowered_bytes_max_does_not_block_its_queue_foreve
     assert shard.status() == "succeeded"
 
 
+def test_workflow_stays_cancelled_when_its_queue_is_deleted(shard):
+    shard.do(*upload_of(group(*(step("r") for _ in range(100)))))
+    shard.run_timers()
+    for operation in (CancelWorkflow("q", "w"), DeleteQueue("q"), RunTimers(20)):
+        shard.do(operation)
+        assert shard.ask(ReadStepInput("r", 100)).code == refusals.WORKFLOW_CANCELLED
+        check_records(shard.store)
+    shard.run_timers()
+    assert not shard.receive("r")
+    shard.check_nothing_remains()
+
+
+@pytest.mark.parametrize(
+    ("members", "size", "code"),
+    [
+        (200, 0, refusals.WORKFLOW_INVALID),
+        (2, 100_000, refusals.WORKFLOW_INVALID),
+        (2, 60_000, refusals.QUOTA_EXCEEDED),
+    ],
+)
+def test_workflow_that_will_exceed_its_quota_is_refused_at_its_first_part(shard, members, size, code):
+    shard.do(PutQuota(Quota("q", stored_bytes=100_000)))
+    shard.do(*upload_of(step(body=bytes(50_000)), "other"))
+    first, block = upload_of(group(*(step() for _ in range(members))), count=2)
+    assert shard.do(replace(first, total_bytes=size), block).code == code
+
+
+def test_workflow_steps_wait_at_twice_the_quota_of_their_queue(shard):
+    shard.do(PutQuota(Quota("r", stored_bytes=100_000)))
+    root = group(*(step("r", bytes(60_000)) for _ in range(10)))
+    for first in range(11):
+        shard.do(*upload_of(root, first=first, count=1))
+    shard.run_timers(1000)
+    assert shard.ask(GetQueue("r")).ready == 3
+    finish(shard, "r")
+    assert shard.status() == "succeeded"
+
+
+def test_workflow_is_kept_briefly_once_its_queue_keeps_too_much(shard, monkeypatch):
+    monkeypatch.setattr("trimaran.storage.rules.workflows.cleanup.WORKFLOW_KEPT_BYTES_MAX", 1000)
+    for name, value in (("a", bytes(850)), ("b", None)):
+        shard.do(*upload_of(step(), name))
+        finish(shard, value=value)
+    shard.run_timers(DAY_MS // 24)
+    assert [shard.status(name) for name in "ab"] == ["succeeded", refusals.WORKFLOW_NOT_FOUND]
+
+
 def test_workflow_keeps_a_split_from_separating_its_queues(shard):
     shard.do(BeginSplit(1, (), ("r",)))
     shard.do(*upload_of(chain(step(), step("r"))))

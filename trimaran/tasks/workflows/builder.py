@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from typing import Any, Protocol
 from uuid import uuid4
 
+import msgspec
+
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.tasks.sending import Producer, encode_call
@@ -19,6 +21,8 @@ from trimaran.tasks.workflows.upload import upload
 
 YIELD_EVERY = 200
 """The steps that are encoded before the event loop may do other work."""
+STEP_INFO_BYTES = 40
+"""The most that `StepInfo` adds to a message, apart from the names of its inputs."""
 RESERVED_OPTIONS = ("key", "unique", "dedup_id", "idempotency_key")
 
 
@@ -116,6 +120,7 @@ class _Encoder:
             attributes |= {name: b64encode(attributes[name]).decode() for name in binary}
         self._plan.queue, self._plan.name = queue, bound.task.name
         self._plan.queues.add(queue)
+        self._plan.total_bytes += len(msgspec.json.encode((call, attributes, inputs))) + STEP_INFO_BYTES
         self._count += 1
         if not self._count % YIELD_EVERY:
             await asyncio.sleep(0)

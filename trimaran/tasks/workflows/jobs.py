@@ -12,13 +12,14 @@ from trimaran.client.errors import APIError, NotFound, TaskFailed
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.signature import NoResult
-from trimaran.tasks.status import FORGOTTEN, JobState, Status, wait_until_ended
+from trimaran.tasks.status import JobState, Status, wait_until_ended
 from trimaran.tasks.workflows import results
 from trimaran.tasks.workflows.legacy.ref import LegacyRef
 from trimaran.tasks.workflows.results import TaskRegistry
 
 _ID = re.compile(r"([0-9a-f]{32}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)
 """The id of a handle: the workflow's id in the cluster, and its queue."""
+FORGOTTEN = "it is not stored: its queue was deleted, or it finished longer ago than that queue's history setting"
 
 
 class WorkflowRef:

@@ -54,6 +54,8 @@ class Plan(msgspec.Struct):
     name: str
     queues: set[str]
     allows_failures: bool
+    total_bytes: int = 0
+    """About the size of its messages."""
 
     @property
     def handle_id(self) -> str:
@@ -63,14 +65,15 @@ class Plan(msgspec.Struct):
     def parts(self) -> Iterator[dict[str, Any]]:
         """Yield the bodies of the requests that upload it, in order."""
         nodes, first, total = list[dict[str, Any]](), 0, 0
+        common = {"name": _label(self.name), "total_bytes": self.total_bytes}
         for node in _nodes(self.chain, "result"):
             size = len(msgspec.json.encode(node))
             if nodes and (len(nodes) == PART_NODES_MAX or total + size > PART_BYTES_MAX):
-                yield {"first": first, "name": _label(self.name), "nodes": nodes}
+                yield common | {"first": first, "nodes": nodes}
                 nodes, first, total = [], first + len(nodes), 0
             nodes.append(node)
             total += size
-        yield {"first": first, "name": _label(self.name), "nodes": nodes}
+        yield common | {"first": first, "nodes": nodes}
 
 
 def needs_input(node: Step | Group) -> bool:

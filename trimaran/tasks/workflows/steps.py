@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
-from trimaran.client.errors import APIError, DeadLetter, RetryLater
+from trimaran.client.errors import APIError, DeadLetter, RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App
 from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, NoResult, limit_note
@@ -44,6 +45,9 @@ async def start_step(app: App, message: AsyncMessage[str], step: StepInfo) -> di
     except TEMPORARY as error:
         raise RetryLater(RETRY_S, str(error)) from error
     except APIError as rejection:
+        if rejection.error_type == "workflow-cancelled":  # The cluster would not remove a copy of the step.
+            with suppress(TrimaranError):
+                await message.ack()
         if rejection.error_type in _GONE:
             message.mark_lost("the step was cancelled or removed before it started")
             await asyncio.sleep(0)  # This raises the cancellation.
