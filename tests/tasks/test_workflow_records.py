@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.client.release.__main__ import HERE
+from tests.tasks.test_waiting_steps import logged
 from tests.tasks.test_workflows import assert_cleans_up, shop
 from trimaran import APIError, Conflict, Full
 from trimaran.client.nodes import Nodes
@@ -192,3 +193,14 @@ def test_workflow_of_release_0_2_0_finishes():
     with InMemoryCluster(app) as client:
         command = [sys.executable, "-c", RELEASED_PROGRAM, HERE / "0.2.0.pyz", client.url]
         assert app.workflow(subprocess.check_output(command, text=True, timeout=60).strip()).result(60) == 66
+
+
+async def test_step_keeps_its_result_while_the_disks_are_full(monkeypatch, caplog):
+    app, t = shop(attempts_max=1)
+    async with InMemoryCluster(app) as client:
+        job = await app.chain(t.same.using(delay=60).bind("unused"), t.same.bind(7), t.same).aenqueue()
+        with monkeypatch.context() as patch:
+            patch.setattr("trimaran.cluster.leader.disk_space.ClusterDiskSpace.may_accept_data", lambda *_: False)
+            await client.advance_time(60)
+            await logged(caplog, "job 2 of tasks has run, and waits")
+        assert (await job.result(20), len(t.runs)) == (7, 3)
