@@ -34,7 +34,6 @@ from trimaran.storage.operations.search import (
 from trimaran.storage.placement import listed
 from trimaran.storage.queries import browse, content, leases
 from trimaran.storage.queries.messages import keyed_after
-from trimaran.storage.records.workflows import workflow_key
 
 QUEUES_LOOKED_AT = 200
 """Maximum queues in one query. It blocks the replica for about a millisecond."""
@@ -87,7 +86,9 @@ def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
     found, cost = list[FoundMessage](), 0
     for number, may_match in _by_key(state, query) if query.by == "key" else _by_id(state, query):
         if cost >= QUEUES_LOOKED_AT:
-            return MessagesFound(found, number)
+            # Workflows have numbers and chunks too, and there may be millions, so the next query starts at a queue.
+            following = state.floor(keys.queue_key(0)[:1], keys.u32(number))
+            return MessagesFound(found, None if following is None else keys.read_u32(following[0][1:]))
         cost += 1
         if may_match and (record := state.get(keys.queue_key(number))):  # missing if the queue was purged or deleted
             queue = records.decode_queue(record)
@@ -120,10 +121,7 @@ def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tu
         key, record = found
         number, rest = int.from_bytes(key[1:5]), key[5:]
         yield number, rest, record
-        if prefix == keys.CHUNKS and state.get(workflow_key(number)) is not None:  # skip all workflows up to a queue
-            queue = state.floor(keys.queue_key(0)[:1], key[1:5])
-            number = -1 if queue is None else int.from_bytes(queue[0][1:])
-        elif rest <= end:  # otherwise the seek fell into a lower queue, past `end`: seek that queue again
+        if rest <= end:  # otherwise the seek fell into a lower queue, past `end`: seek that queue again
             number -= 1
 
 

@@ -199,6 +199,7 @@ async def test_step_keeps_its_result_while_the_disks_are_full(monkeypatch, caplo
     app, t = shop(attempts_max=1)
     async with InMemoryCluster(app) as client:
         job = await app.chain(t.same.using(delay=60).bind("unused"), t.same.bind(7), t.same).aenqueue()
+        await (await t.text.aenqueue(0)).result(20)  # the worker has created its queues
         with monkeypatch.context() as patch:
             patch.setattr("trimaran.cluster.leader.disk_space.ClusterDiskSpace.may_accept_data", lambda *_: False)
             await client.advance_time(60)

@@ -97,9 +97,10 @@ def test_workflow_bytes_count_towards_a_quota_until_it_ends(shard):
 
 
 def test_workflows_do_not_slow_the_search_for_a_message_id(shard):
-    for number in range(300):
+    for number in range(500):
         shard.do(*upload_of(chain(step(), step()), f"w{number}"))
-    found = shard.ask(SearchMessages("", "id", 2))
+    query = SearchMessages("", "id", 2)
+    found = shard.ask(replace(query, start=shard.ask(query).next_start))
     assert ([each.queue for each in found.messages], found.next_start) == (["q"], None)
 
 
