@@ -12,7 +12,7 @@ import pytest
 
 from tests.client.pages import read_page
 from tests.processes.nodes import eventually
-from trimaran import TrimaranError
+from trimaran import Full, TrimaranError
 from trimaran.tasks import App, DeadLetter, TaskFailed, Worker, current_task
 from trimaran.tasks.runtime import suspects
 from trimaran.testing import InMemoryCluster
@@ -249,3 +249,19 @@ async def test_jobs_whose_worker_died_repeatedly_are_held_one_at_a_time(attempts
             worker.stop()
             await working
         assert [each["attempts"] for each in await queue.peek()] == [expiries] * 3
+
+
+async def test_consumers_start_while_the_disks_are_full(app, monkeypatch, caplog):
+    """They are the only way to free space."""
+    runs, backoff = [], {"kind": "fixed", "base_ms": 1000}
+    async with InMemoryCluster(app, worker=False) as client:
+        await app.task(name="waiting")(lambda: runs.append(1)).aenqueue()
+        orders = await client.queue("orders").create(lease=60, backoff=backoff)
+        monkeypatch.setattr("trimaran.cluster.leader.disk_space.ClusterDiskSpace.may_accept_data", lambda *_: False)
+        assert await orders.create() is await orders.create(lease=60, backoff=backoff)
+        for change in (orders.create(lease=61), client.queue("missing").create()):
+            with pytest.raises(Full):
+                await change
+        app.task(every=60, name="new")(lambda: None)
+        await client.run_until_idle()
+    assert (runs, "could not store the schedules" in caplog.text) == ([1], True)

@@ -203,5 +203,5 @@ async def test_step_keeps_its_result_while_the_disks_are_full(monkeypatch, caplo
         with monkeypatch.context() as patch:
             patch.setattr("trimaran.cluster.leader.disk_space.ClusterDiskSpace.may_accept_data", lambda *_: False)
             await client.advance_time(60)
-            await logged(caplog, "job 2 of tasks has run, and waits")
+            await logged(caplog, "job 3 of tasks has run, and waits")
         assert (await job.result(20), len(t.runs)) == (7, 3)

@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote, urlencode
 
@@ -13,7 +14,7 @@ from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
-from trimaran.client.errors import Conflict
+from trimaran.client.errors import Conflict, Full, NotFound
 from trimaran.client.leases import now_s
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import (
@@ -69,6 +70,11 @@ class AsyncQueue(BaseQueue[T], Aliased):
                 raise
             if params:
                 await self.client.nodes.request("PATCH", self.path, params)
+        except Full:  # A consumer that declares its queue must still start, because only consumers free space.
+            with suppress(NotFound):
+                if _includes((await self.info())["settings"], params):
+                    return self
+            raise
         return self
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
@@ -347,3 +353,10 @@ def _send_params(
         trace = {name: str(attributes.pop(name)) for name in ("traceparent", "tracestate") if name in attributes}
         messages = [message | {"attributes": attributes} for message in messages]
     return {"messages": messages}, trace
+
+
+def _includes(stored: object, given: object) -> bool:
+    """Whether stored settings have the given values. They may have further fields, at any depth."""
+    if isinstance(stored, dict) and isinstance(given, dict):
+        return all(_includes(stored.get(name), value) for name, value in given.items())
+    return stored == given

@@ -14,7 +14,7 @@ from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
-from trimaran.client.errors import AccessDenied, Conflict, NotFound
+from trimaran.client.errors import AccessDenied, Conflict, Full, NotFound
 from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
@@ -371,6 +371,13 @@ class App(Aliased):
             await queue.client.nodes.request("PUT", queue.path, params, only_new=True)
         except AccessDenied:  # This access key cannot create queues. The request below checks that the queue exists.
             pass
+        except Full as rejection:  # A worker must still start, because only workers free space.
+            try:
+                await queue.info()
+            except NotFound:
+                raise rejection from None
+            if given:
+                log.warning("queue %s keeps its stored settings: %s", queue.name, rejection)
         except Conflict as rejection:
             if rejection.error_type != "queue-exists":
                 raise

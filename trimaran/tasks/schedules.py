@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import AccessDenied, NotFound
+from trimaran.client.errors import AccessDenied, Full, NotFound
 from trimaran.tasks.app import App, TaskSchedule
 from trimaran.tasks.signature import read_body
 
@@ -38,6 +38,8 @@ async def sync_schedules(app: App, client: AsyncClient) -> None:
                     task,
                     stored["schedule"],
                 )
+    except Full as rejection:
+        log.warning("could not store the schedules of periodic tasks, so restart a worker later: %s", rejection)
     except AccessDenied:
         if schedules:
             log.warning(
