@@ -141,6 +141,11 @@ _NON_SQS_REFUSALS = (
     refusals.MEMBERS_NOT_READY,
     refusals.NOT_A_DEAD_LETTER,
     refusals.RETRY_FORBIDDEN,
+    refusals.WORKFLOW_NOT_FOUND,
+    refusals.WORKFLOW_EXISTS,
+    refusals.WORKFLOW_INVALID,
+    refusals.WORKFLOW_CANCELLED,
+    refusals.WORKFLOW_HAS_NO_RESULT,
     *(
         refusals.QUOTA_NOT_FOUND,
         refusals.QUOTA_LIMIT,
