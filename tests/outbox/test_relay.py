@@ -136,9 +136,11 @@ async def test_outbox_hanging_destination_keeps_its_claim_and_delays_no_other(sh
         await has_arrived.wait()
         shop.send(["x"])
         await shop.until_rows(1)
+        token = shop.sql("SELECT token FROM trimaran_outbox_claim WHERE destination = 'queues/slow'")
         shop.expire_claims()
-        renewed = "SELECT 1 FROM trimaran_outbox_claim WHERE destination = 'queues/slow' AND claimed_at > '2002-01'"
+        renewed = "SELECT token FROM trimaran_outbox_claim WHERE destination = 'queues/slow' AND claimed_at > '2002-01'"
         await until(lambda: shop.sql(renewed), "the claim is renewed")
+        assert shop.sql(renewed) == token, "it was not claimed again after a timeout"
         assert await Relay(shop.url, url).drain() == 0
         may_respond.set()
         await shop.until_rows(0)
