@@ -8,6 +8,7 @@ import os
 import random
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -281,6 +282,8 @@ class Fleet(Cluster):
         async def serves(name: str) -> str:
             while what := await trouble(name):
                 if time.monotonic() > began_s + RECOVERY_S:
+                    with suppress(ProcessLookupError):
+                        self.nodes[name].signal(signal.SIGURG)  # its log then shows where it hangs
                     return f"{RECOVERY_S:.0f} s after everything was healed, {name} {what}"
                 await asyncio.sleep(POLL_S)
             return ""
