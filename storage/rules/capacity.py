@@ -27,10 +27,10 @@ def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], size
         refused = usage.refuse_bytes(work, queue.name, queue.owner, uncounted_size + size, uncounted + count)
         if refused is not None or not (settings.messages_max or settings.bytes_max):
             return refused
-    return make_room(work, queue, count, size)
+    return fit_or_evict(work, queue, count, size)
 
 
-def make_room(work: UnitOfWork, queue: Queue, count: int, size: int) -> Refused | None:
+def fit_or_evict(work: UnitOfWork, queue: Queue, count: int, size: int) -> Refused | None:
     """Check the capacity for `count` messages of `size` bytes, and evict if allowed. Returns a refusal on failure."""
     settings = queue.settings
     for limit, more, what in (

@@ -9,7 +9,7 @@ from trimaran.storage.limits import WORKFLOW_BLOCKED_CHECK_MS, WORKFLOW_QUOTA_FA
 from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Node, NodeState, Phase, Workflow, blocked_prefix
 from trimaran.storage.rules.batches import PLAIN
-from trimaran.storage.rules.capacity import make_room
+from trimaran.storage.rules.capacity import fit_or_evict
 from trimaran.storage.rules.send import send_stored
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.rules.workflows import contents
@@ -66,7 +66,7 @@ def _unblock_step(work: UnitOfWork, key: bytes) -> bool:
         return True
     # An empty queue takes any step, so that no limit can block the others behind it forever.
     size = message.blocks[0].size
-    if queue is None or (queue.messages and (_exceeds_quota(work, queue, size) or make_room(work, queue, 1, size))):
+    if queue is None or (queue.messages and (_exceeds_quota(work, queue, size) or fit_or_evict(work, queue, 1, size))):
         return False
     with OpenWorkflow(work, read_workflow(work.state, record.number)) as workflow:
         _send(work, workflow, step, queue, message)
