@@ -70,7 +70,7 @@ TIMER_FILTER = b"W"
 TIMER_EXPIRY = b"X"
 TIMER_HISTORIES = b"Y"
 TIMER_WORKFLOW = b"A"
-TIMER_WORKFLOW_HOME = b"V"
+TIMER_WORKFLOW_CATALOG = b"V"
 TIMER_BLOCKED_STEPS = b"I"
 
 NUMBERED_TIMERS = frozenset(
@@ -89,7 +89,7 @@ NUMBERED_TIMERS = frozenset(
         TIMER_TOPIC,
         TIMER_TOPIC_DEDUP,
         TIMER_WORKFLOW,
-        TIMER_WORKFLOW_HOME,
+        TIMER_WORKFLOW_CATALOG,
     )
 )
 """Timer kinds whose subject begins with a queue or topic number. They have one lane for each number."""

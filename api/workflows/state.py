@@ -36,7 +36,7 @@ class StepCountsOut(msgspec.Struct):
 
     total: Count
     waiting: Annotated[int, describe("Not enqueued yet.")]
-    blocked: Annotated[int, describe("Due, but their queue is full or missing.")]
+    blocked: Annotated[int, describe("Due, but their queue is full, over a quota or missing.")]
     enqueued: Annotated[int, describe("Ready, delayed or leased.")]
     dead: Annotated[int, describe("Dead letters. The workflow continues when they are retried.")]
     succeeded: Count

@@ -27,8 +27,8 @@ from trimaran.storage.records import workflows as stored
 from trimaran.storage.records.workflows import NO_NODE, STATUSES, NodeState, Workflow
 from trimaran.storage.work.workflow_steps import find_step, is_cancelled
 from trimaran.storage.work.workflows import (
+    find_catalog,
     find_content,
-    find_home,
     find_workflow_through,
     read_node,
     read_workflow,
@@ -73,9 +73,9 @@ def _list(state: State, query: ListWorkflows) -> WorkflowList | Refused:
         return Refused(refusals.MALFORMED)
     if find_queue(state, query.queue) is None:
         return Refused(refusals.QUEUE_NOT_FOUND)
-    if (home := find_home(state, query.queue)) is None:
+    if (catalog := find_catalog(state, query.queue)) is None:
         return WorkflowList([])
-    prefixes = [stored.listing_prefix(home.number, each) for each in STATUSES if query.status in (None, each)]
+    prefixes = [stored.listing_prefix(catalog.number, each) for each in STATUSES if query.status in (None, each)]
     page, start = list[Workflow](), query.start
     while found := [last[0][-4:] for prefix in prefixes if (last := state.floor(prefix, keys.u32(start)))]:
         if len(page) == query.limit:

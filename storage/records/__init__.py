@@ -84,7 +84,7 @@ queue a new number, which makes purging instant. Timers delete the records under
 
 Timers by kind:
 
-    A HOME NUMBER    continue or delete a workflow
+    A CATALOG NUMBER continue or delete a workflow
     B NUMBER         delete the remaining records of a deleted topic
     C NUMBER CHUNK   end leases or delays in this chunk
     D NUMBER         delete dedup ids whose window has ended
@@ -105,7 +105,7 @@ Timers by kind:
     S SESSION        delete an idle gateway session
     T NAME           delete a topic's old routing records
     U SESSION        continue deleting the outcomes that a gateway has received
-    V HOME           delete the workflows of a deleted queue
+    V CATALOG        delete the workflows of a deleted queue
     W NUMBER FILTER  delete an unused filter index and its marks
     X NUMBER CHUNK   expire the chunk's messages
     Y NUMBER         delete old histories of removed messages

@@ -1,13 +1,13 @@
 """The records of workflows, and their keys. `docs/internals/workflow-engine.md` explains how they work together.
 
-Cq NAME                    Home      totals of the workflows that belong to a queue; absent if it has none
-Cl HOME STATUS NUMBER      -         the workflows of a home, by status
+Cq NAME                    Catalog   totals of the workflows that belong to a queue; absent if it has none
+Cl CATALOG STATUS NUMBER   -         the workflows of a catalog, by status
 Ci ID                      u32       workflow id → workflow number
 Cw NUMBER                  Workflow
 Cn NUMBER NODE             Node      a step, a chain or a group, numbered in pre-order
 Ca NUMBER NODE             -         the agenda: the node has members to start, or its end to report to its parent
 Cf NUMBER STATE NODE       -         a step that is dead or has failed
-Cb NAME 0xff NUMBER NODE   -         a step that is blocked, because the queue NAME is full or missing
+Cb NAME 0xff NUMBER NODE   -         a step that is blocked, because the queue NAME is full, over a quota or missing
 c NUMBER NODE              Chunk     a step's message until it is enqueued, and its result once it has succeeded
 """
 
@@ -21,7 +21,7 @@ import msgspec
 from trimaran.storage.limits import WORKFLOW_NODE_BYTES
 from trimaran.storage.options import Options
 
-HOMES = b"Cq"
+CATALOGS = b"Cq"
 STEP_KEY_PREFIX = "workflow/"
 """The message of a step has the key `workflow/ID/NODE`."""
 NO_NODE = -1
@@ -57,7 +57,7 @@ class NodeState(IntEnum):
     """The workflow ended without it."""
 
 
-class Home(msgspec.Struct, array_like=True):
+class Catalog(msgspec.Struct, array_like=True):
     """Totals of the workflows that belong to one queue. They are deleted with it, and count towards its quotas."""
 
     number: int
@@ -75,7 +75,7 @@ class Workflow(msgspec.Struct, array_like=True):
 
     id: str
     number: int
-    home: int
+    catalog: int
     queues: list[str]
     """Its own queue first, and then the other queues of its steps."""
     name: str
@@ -150,19 +150,19 @@ class Node(msgspec.Struct, array_like=True):
     reason: str = ""
 
 
-decode_home = msgspec.msgpack.Decoder(Home).decode
+decode_catalog = msgspec.msgpack.Decoder(Catalog).decode
 decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 decode_node = msgspec.msgpack.Decoder(Node).decode
 
 
-def home_key(queue: str) -> bytes:
-    """Key of a queue's `Home`."""
-    return HOMES + queue.encode()
+def catalog_key(queue: str) -> bytes:
+    """Key of a queue's `Catalog`."""
+    return CATALOGS + queue.encode()
 
 
-def listing_prefix(home: int, status: Status | None = None) -> bytes:
-    """Prefix of the index of a home's workflows, or of those with one status."""
-    return b"Cl" + home.to_bytes(4) + (b"" if status is None else bytes([STATUSES.index(status)]))
+def listing_prefix(catalog: int, status: Status | None = None) -> bytes:
+    """Prefix of the index of a catalog's workflows, or of those with one status."""
+    return b"Cl" + catalog.to_bytes(4) + (b"" if status is None else bytes([STATUSES.index(status)]))
 
 
 def id_key(workflow_id: str) -> bytes:

@@ -21,7 +21,7 @@ from trimaran.storage.roles import matches
 from trimaran.storage.rules.access_keys import touch
 from trimaran.storage.work.unit_of_work import UnitOfWork
 from trimaran.storage.work.usage import Kind, is_for_key, message_overhead, put_usage, table, used_by
-from trimaran.storage.work.workflows import find_home
+from trimaran.storage.work.workflows import find_catalog
 
 _NAMED: dict[Kind, tuple[bytes, int]] = {
     "queues": (keys.QUEUE_NAMES, 1),
@@ -104,6 +104,6 @@ def count(state: State, quota: Quota) -> Usage:
             queue = records.decode_queue(record)
             is_counted = queue.owner == holder if is_for_key(holder) else matches(holder, queue.name)
             usage.stored_bytes += (queue.bytes + queue.messages * overhead) * is_counted
-            if is_counted and (home := find_home(state, queue.name)) is not None:
-                usage.stored_bytes += home.bytes + home.nodes * overhead
+            if is_counted and (catalog := find_catalog(state, queue.name)) is not None:
+                usage.stored_bytes += catalog.bytes + catalog.nodes * overhead
     return usage

@@ -19,7 +19,7 @@ from trimaran.storage.rules.queues import delete_if_unused, free_name
 from trimaran.storage.rules.reordering import mark_all, ranks_due, rate_due
 from trimaran.storage.rules.sessions import outcomes_due, session_due
 from trimaran.storage.rules.topic_dedup import topic_dedups_due
-from trimaran.storage.rules.workflows.cleanup import home_due
+from trimaran.storage.rules.workflows.cleanup import catalog_due
 from trimaran.storage.rules.workflows.enqueuing import unblock
 from trimaran.storage.rules.workflows.progress import workflow_due
 from trimaran.storage.work import activity, history, lanes, lifetimes
@@ -108,8 +108,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             return _expire(work, due_ms, *keys.read_chunk_subject(subject), steps_max)
         case keys.TIMER_WORKFLOW:
             return workflow_due(work, keys.read_u32(subject[4:]), steps_max)
-        case keys.TIMER_WORKFLOW_HOME:
-            return home_due(work, keys.read_u32(subject), steps_max)
+        case keys.TIMER_WORKFLOW_CATALOG:
+            return catalog_due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_BLOCKED_STEPS:
             return unblock(work, subject.decode(), steps_max)
         case _:

@@ -15,7 +15,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import UNUSED_GRACE_MS_MAX, UNUSED_GRACE_MS_MIN, WAIT_MS_MAX
 from trimaran.storage.records import Activity, Queue
 from trimaran.storage.work.interfaces import Work
-from trimaran.storage.work.workflows import find_home
+from trimaran.storage.work.workflows import find_catalog
 
 
 def read(state: State, name: str) -> Activity:
@@ -55,8 +55,8 @@ def stop(work: Work, queue: Queue) -> None:
 
 def check(work: Work, queue: Queue) -> bool:
     """Run a queue's timer. Returns whether the queue is to be deleted; otherwise the timer is set again."""
-    home = find_home(work.state, queue.name)
-    if queue.leased or queue.delayed or (home is not None and home.nodes):
+    catalog = find_catalog(work.state, queue.name)
+    if queue.leased or queue.delayed or (catalog is not None and catalog.nodes):
         touch(work, queue)
     activity, period_ms = read(work.state, queue.name), queue.settings.delete_unused_after_ms
     if activity.is_in_grace:

@@ -13,21 +13,21 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT, u32
 from trimaran.storage.placement import Ownership
 from trimaran.storage.records import workflows as stored
-from trimaran.storage.records.workflows import NO_NODE, Ending, Home, Node, NodeState, Phase, Workflow
+from trimaran.storage.records.workflows import NO_NODE, Catalog, Ending, Node, NodeState, Phase, Workflow
 from trimaran.storage.work import usage
 from trimaran.storage.work.interfaces import Work
 
 
-def find_home(state: State, queue: str) -> Home | None:
+def find_catalog(state: State, queue: str) -> Catalog | None:
     """Return the totals of a queue's workflows, or None if it has none."""
-    found = state.get(stored.home_key(queue))
-    return None if found is None else stored.decode_home(found)
+    found = state.get(stored.catalog_key(queue))
+    return None if found is None else stored.decode_catalog(found)
 
 
-def home_of(state: State, workflow: Workflow) -> Home | None:
-    """Return a workflow's home, or None if its queue has been deleted."""
-    home = find_home(state, workflow.queues[0])
-    return home if home is not None and home.number == workflow.home else None
+def catalog_of(state: State, workflow: Workflow) -> Catalog | None:
+    """Return a workflow's catalog, or None if its queue has been deleted."""
+    catalog = find_catalog(state, workflow.queues[0])
+    return catalog if catalog is not None and catalog.number == workflow.catalog else None
 
 
 def read_workflow(state: State, number: int) -> Workflow:
@@ -46,7 +46,7 @@ def find_record(state: State, workflow_id: str) -> Workflow | None:
 def find_workflow(state: State, workflow_id: str) -> Workflow | None:
     """Return the workflow with this id, or None."""
     workflow = find_record(state, workflow_id)
-    return workflow if workflow and workflow.phase is not Phase.DELETING and home_of(state, workflow) else None
+    return workflow if workflow and workflow.phase is not Phase.DELETING and catalog_of(state, workflow) else None
 
 
 def find_workflow_through(state: State, ownership: Ownership | None, queue: str, workflow_id: str) -> Workflow | None:
@@ -90,7 +90,7 @@ class OpenWorkflow:
         if error is not None:
             return
         self._update_listing()
-        self._update_home()
+        self._update_catalog()
         self._update_timer()
         key = stored.workflow_key(self.record.number)
         if self.is_deleted:
@@ -176,7 +176,7 @@ class OpenWorkflow:
         record = self.record
         if record.phase is Phase.DELETING:
             return None
-        return stored.listing_prefix(record.home, record.status) + u32(record.number)
+        return stored.listing_prefix(record.catalog, record.status) + u32(record.number)
 
     def _update_listing(self) -> None:
         state, record, key = self.work.state, self.record, self._listing_key()
@@ -192,27 +192,27 @@ class OpenWorkflow:
             self.work.ended.setdefault(queue, []).append(range(waiter_id(record), waiter_id(record) + 1))
 
     def _share(self) -> tuple[int, int, int, int]:
-        """Return the workflow's part of the totals in `Home`."""
+        """Return the workflow's part of the totals in `Catalog`."""
         record = self.record
         if record.phase < Phase.KEPT:
             return 1, record.uploaded, record.bytes, 0
         return (1, 0, 0, record.kept_bytes) if record.phase is Phase.KEPT else (0, 0, 0, 0)
 
-    def _update_home(self) -> None:
+    def _update_catalog(self) -> None:
         work, queue, share = self.work, self.record.queues[0], self._share()
-        if share == self._counted or (home := home_of(work.state, self.record)) is None:
+        if share == self._counted or (catalog := catalog_of(work.state, self.record)) is None:
             return
         workflows, nodes, size, kept = (after - before for after, before in zip(share, self._counted, strict=True))
-        home.workflows += workflows
-        home.nodes += nodes
-        home.bytes += size
-        home.kept_bytes += kept
+        catalog.workflows += workflows
+        catalog.nodes += nodes
+        catalog.bytes += size
+        catalog.kept_bytes += kept
         if work.shard.quotas:
-            usage.count_bytes(work, queue, home.owner, size, nodes)
-        if home.workflows:
-            work.state.put(stored.home_key(queue), records.encode(home))
+            usage.count_bytes(work, queue, catalog.owner, size, nodes)
+        if catalog.workflows:
+            work.state.put(stored.catalog_key(queue), records.encode(catalog))
         else:
-            work.state.delete(stored.home_key(queue))
+            work.state.delete(stored.catalog_key(queue))
 
     def _update_timer(self) -> None:
         work, record = self.work, self.record
@@ -223,7 +223,7 @@ class OpenWorkflow:
         else:  # a timer that is already due keeps its place among the others
             due_ms = min(record.due_ms or work.now_ms, work.now_ms) or 1
         if due_ms != record.due_ms:
-            subject = u32(record.home) + u32(record.number)
+            subject = u32(record.catalog) + u32(record.number)
             if record.due_ms:
                 work.cancel_timer(record.due_ms, keys.TIMER_WORKFLOW, subject)
             if due_ms:

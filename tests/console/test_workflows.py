@@ -79,7 +79,7 @@ async def test_workflow_page_names_the_queue_that_blocks_it() -> None:
         await ask(visitor.node, "DELETE", "/v1/queues/gone")
         await ask(visitor.node, "POST", "/v1/queues/jobs/ack", {"receipts": await receipts(visitor.node, "jobs", 1)})
         visitor.node.client.pass_time(1)
-        assert "full or missing: gone" in (await visitor.get("/queues/jobs/workflows/w")).text
+        assert "full, over a quota or missing: gone" in (await visitor.get("/queues/jobs/workflows/w")).text
 
 
 async def test_workflow_list_keeps_its_filter_across_pages(monkeypatch: pytest.MonkeyPatch) -> None:

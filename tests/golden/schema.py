@@ -121,6 +121,7 @@ def _default(field: types.Field) -> list[Any]:
 def _constants() -> dict[str, dict[str, Any]]:
     keys = {name: value for name, value in vars(symbols.keys).items() if not name.startswith("_")}
     prefixes = {name: value.hex() for name, value in keys.items() if isinstance(value, bytes)}
+    keys |= {f"workflows.{name}": value for name, value in vars(symbols.workflows).items()}
     return {
         "limits": symbols.limits(),
         "refusal codes": {code: code for code in sorted(symbols.refusals.CODES)},

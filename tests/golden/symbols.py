@@ -112,7 +112,7 @@ STORED = {
     "record: topic": records.Topic,
     "record: usage": records.Usage,
     "record: workflow": workflows.Workflow,
-    "record: workflow home": workflows.Home,
+    "record: workflow catalog": workflows.Catalog,
     "record: workflow node": workflows.Node,
     "file: identity": identity.Identity,
     "file: segment head": log_format.SegmentHeader,

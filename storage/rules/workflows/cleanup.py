@@ -5,12 +5,12 @@ from __future__ import annotations
 from trimaran.storage import keys
 from trimaran.storage.limits import HISTORY_MS, WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN
 from trimaran.storage.operations.messages import CancelMessage
-from trimaran.storage.records.workflows import Node, NodeState, Phase, home_key, listing_prefix, node_key
+from trimaran.storage.records.workflows import Node, NodeState, Phase, catalog_key, listing_prefix, node_key
 from trimaran.storage.rules.messages import cancel_message
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, find_home, read_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, read_workflow
 
 
 def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
@@ -45,11 +45,11 @@ def _remove_message(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> Non
 
 
 def _kept_ms(work: UnitOfWork, name: str, size: int) -> int:
-    queue, home = work.queue(name), find_home(work.state, name)
+    queue, catalog = work.queue(name), find_catalog(work.state, name)
     assert queue is not None, "a workflow stops when its queue is deleted"
-    assert home is not None, "a queue with a workflow has a home"
+    assert catalog is not None, "a queue with a workflow has a catalog"
     kept_ms = queue.settings.history_ms or HISTORY_MS
-    return min(kept_ms, WORKFLOW_KEPT_MS_MIN) if home.kept_bytes + size > WORKFLOW_KEPT_BYTES_MAX else kept_ms
+    return min(kept_ms, WORKFLOW_KEPT_MS_MIN) if catalog.kept_bytes + size > WORKFLOW_KEPT_BYTES_MAX else kept_ms
 
 
 def delete_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
@@ -66,18 +66,18 @@ def delete_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
 
 def queue_deleted(work: UnitOfWork, name: str) -> None:
     """Stop the workflows that belong to a queue at once. A timer deletes them."""
-    if (home := find_home(work.state, name)) is not None:
-        work.state.delete(home_key(name))
-        usage.count_bytes(work, name, home.owner, -home.bytes, -home.nodes)
-        work.set_timer(work.now_ms, keys.TIMER_WORKFLOW_HOME, keys.u32(home.number))
+    if (catalog := find_catalog(work.state, name)) is not None:
+        work.state.delete(catalog_key(name))
+        usage.count_bytes(work, name, catalog.owner, -catalog.bytes, -catalog.nodes)
+        work.set_timer(work.now_ms, keys.TIMER_WORKFLOW_CATALOG, keys.u32(catalog.number))
 
 
-def home_due(work: UnitOfWork, home: int, steps_max: int) -> int:
+def catalog_due(work: UnitOfWork, catalog: int, steps_max: int) -> int:
     """Begin to delete the workflows of a deleted queue. Returns the steps done."""
     for steps in range(steps_max):
-        if (found := work.state.first(listing_prefix(home))) is None:
+        if (found := work.state.first(listing_prefix(catalog))) is None:
             return steps
         with OpenWorkflow(work, read_workflow(work.state, keys.read_u32(found[0][-4:]))) as workflow:
             begin_sweep(workflow, Phase.DELETING)
-    work.set_timer(work.now_ms, keys.TIMER_WORKFLOW_HOME, keys.u32(home))
+    work.set_timer(work.now_ms, keys.TIMER_WORKFLOW_CATALOG, keys.u32(catalog))
     return steps_max

@@ -1,4 +1,4 @@
-"""Moves the message of a step into its queue. While that queue is full or missing, the step is *blocked*."""
+"""Moves a step's message into its queue. While that queue is full, over a quota or missing, the step is *blocked*."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran.storage.rules.shards.links import link
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, find_content, home_of, read_node, read_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, catalog_of, find_content, read_node, read_workflow
 
 STEP_COST = 2
 """The timer steps that enqueuing or cancelling one message counts as."""
@@ -55,7 +55,7 @@ def unblock(work: UnitOfWork, name: str, steps_max: int) -> int:
 def _unblock_step(work: UnitOfWork, key: bytes) -> bool:
     """Remove a step from the index of blocked steps. Returns False if it has to stay there."""
     record = read_workflow(work.state, keys.read_u32(key[-8:-4]))
-    if record.phase is not Phase.RUNNING or home_of(work.state, record) is None:
+    if record.phase is not Phase.RUNNING or catalog_of(work.state, record) is None:
         work.state.delete(key)
         return True
     step = read_node(work.state, record, keys.read_u32(key[-4:]))

@@ -24,7 +24,7 @@ from trimaran.storage.rules.workflows.upload import upload
 from trimaran.storage.work import forwards, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
 from trimaran.storage.work.workflow_steps import find_step
-from trimaran.storage.work.workflows import OpenWorkflow, find_workflow_through, home_of
+from trimaran.storage.work.workflows import OpenWorkflow, catalog_of, find_workflow_through
 
 
 def apply(work: UnitOfWork, operation: WorkflowOperation, bodies: EntryBlock) -> Outcome:
@@ -84,10 +84,10 @@ def _find_step(work: UnitOfWork, queue: Queue, operation: CompleteStep) -> tuple
 
 
 def _check_quota(work: UnitOfWork, workflow: OpenWorkflow, result: ParsedBlock | None) -> Refused | None:
-    if result is None or not work.shard.quotas or (home := home_of(work.state, workflow.record)) is None:
+    if result is None or not work.shard.quotas or (catalog := catalog_of(work.state, workflow.record)) is None:
         return None
     name = workflow.record.queues[0]
-    return usage.refuse_bytes(work, name, home.owner, result.sizes[0], 0, factor=WORKFLOW_QUOTA_FACTOR)
+    return usage.refuse_bytes(work, name, catalog.owner, result.sizes[0], 0, factor=WORKFLOW_QUOTA_FACTOR)
 
 
 def _succeed(

@@ -7,7 +7,7 @@ from trimaran.storage.records.workflows import NO_NODE, Node, NodeState, Phase
 from trimaran.storage.rules.workflows import cleanup
 from trimaran.storage.rules.workflows.enqueuing import STEP_COST, enqueue
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, home_of, read_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, catalog_of, read_workflow
 
 
 def begin(work: UnitOfWork, workflow: OpenWorkflow) -> None:
@@ -22,7 +22,7 @@ def workflow_due(work: UnitOfWork, number: int, steps_max: int) -> int:
     record = read_workflow(work.state, number)
     record.due_ms = 0
     with OpenWorkflow(work, record) as workflow:
-        if record.phase in (Phase.UPLOADING, Phase.KEPT) or home_of(work.state, record) is None:
+        if record.phase in (Phase.UPLOADING, Phase.KEPT) or catalog_of(work.state, record) is None:
             cleanup.begin_sweep(workflow, Phase.DELETING)
         return advance(work, workflow, steps_max)
 

@@ -9,14 +9,14 @@ from trimaran.storage.operations.command import distinct
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow, WorkflowUploaded
 from trimaran.storage.records import Queue
-from trimaran.storage.records.workflows import NO_NODE, Home, Node, NodeState, Phase, Workflow, home_key
+from trimaran.storage.records.workflows import NO_NODE, Catalog, Node, NodeState, Phase, Workflow, catalog_key
 from trimaran.storage.rules.batches import PLAIN, EntryBlock, ParsedBlock, read_block
 from trimaran.storage.rules.registrations import record_seen
 from trimaran.storage.rules.workflows import contents, progress
 from trimaran.storage.work import usage
 from trimaran.storage.work.numbers import queue_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, find_home, find_workflow, read_node
+from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, find_workflow, read_node
 
 
 def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> WorkflowUploaded | Refused:
@@ -157,8 +157,10 @@ def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue]
 
 def _create(work: UnitOfWork, operation: UploadWorkflow, queue: Queue) -> OpenWorkflow:
     number, size, steps = queue_number(work), 1 + operation.nodes[0].descendants, [0] * len(NodeState)
-    if (home := find_home(work.state, queue.name)) is None:
-        home = Home(number, queue.owner)
-        work.state.put(home_key(queue.name), records.encode(home))
-    record = Workflow(operation.workflow, number, home.number, [queue.name], operation.name, size, work.now_ms, steps)
+    if (catalog := find_catalog(work.state, queue.name)) is None:
+        catalog = Catalog(number, queue.owner)
+        work.state.put(catalog_key(queue.name), records.encode(catalog))
+    record = Workflow(
+        operation.workflow, number, catalog.number, [queue.name], operation.name, size, work.now_ms, steps
+    )
     return OpenWorkflow(work, record, is_new=True)

@@ -8,16 +8,16 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.keys import u32
 from trimaran.storage.records import workflows as stored
-from trimaran.storage.records.workflows import Home, Node, NodeState, Phase, Workflow
+from trimaran.storage.records.workflows import Catalog, Node, NodeState, Phase, Workflow
 
 
 def check_workflows(store: Store, timers: list[tuple[int, bytes, bytes]]) -> None:
     """Every record belongs to a workflow, the totals are right, and all outstanding work has a timer."""
     found = dict(store.scan(b"C"))
-    homes = {key[2:].decode(): stored.decode_home(value) for key, value in store.scan(stored.HOMES)}
-    totals = {name: Home(home.number, home.owner) for name, home in homes.items()}
+    catalogs = {key[2:].decode(): stored.decode_catalog(value) for key, value in store.scan(stored.CATALOGS)}
+    totals = {name: Catalog(catalog.number, catalog.owner) for name, catalog in catalogs.items()}
     subjects = {(kind, subject) for _, kind, subject in timers}
-    required, allowed, dues = set(map(stored.home_key, homes)), set[bytes](), set()
+    required, allowed, dues = set(map(stored.catalog_key, catalogs)), set[bytes](), set()
     for key, value in store.scan(b"Cw"):
         record = stored.decode_workflow(value)
         number, total = u32(record.number), totals.get(record.queues[0])
@@ -32,30 +32,30 @@ def check_workflows(store: Store, timers: list[tuple[int, bytes, bytes]]) -> Non
             allowed |= {b"Ca" + number + u32(node.number) for node in nodes}
         assert bool(record.due_ms) == (record.phase is not Phase.RUNNING or store.first(b"Ca" + number) is not None)
         if record.due_ms:
-            dues.add((record.due_ms, keys.TIMER_WORKFLOW, u32(record.home) + number))
+            dues.add((record.due_ms, keys.TIMER_WORKFLOW, u32(record.catalog) + number))
         _check_chunks(store, record, nodes)
         if found.get(stored.id_key(record.id)) == number:
             required.add(stored.id_key(record.id))
         if record.phase is Phase.DELETING:
             continue
-        required.add(stored.listing_prefix(record.home, record.status) + number)
-        if total is None or total.number != record.home:
-            assert (keys.TIMER_WORKFLOW_HOME, u32(record.home)) in subjects
+        required.add(stored.listing_prefix(record.catalog, record.status) + number)
+        if total is None or total.number != record.catalog:
+            assert (keys.TIMER_WORKFLOW_CATALOG, u32(record.catalog)) in subjects
             continue
         assert found[stored.id_key(record.id)] == number
         required |= set() if record.phase is Phase.CLOSING else indexed
         _check_steps(store, record, [node for node in nodes if node.kind == "step"])
         _add(total, record)
     assert required <= found.keys() <= required | allowed
-    assert homes == totals
-    assert all(home.workflows and store.get(keys.name_key(name)) for name, home in homes.items())
+    assert catalogs == totals
+    assert all(catalog.workflows and store.get(keys.name_key(name)) for name, catalog in catalogs.items())
     assert dues == {timer for timer in timers if timer[1] == keys.TIMER_WORKFLOW}
     assert {(keys.TIMER_BLOCKED_STEPS, key[2:-9]) for key in found if key.startswith(b"Cb")} <= subjects
     for number in {key[1:5] for key, _ in store.scan(keys.CHUNKS)}:
         assert b"Cw" + number in found or store.get(b"n" + number) or (keys.TIMER_QUEUE, number) in subjects
 
 
-def _add(total: Home, record: Workflow) -> None:
+def _add(total: Catalog, record: Workflow) -> None:
     total.workflows += 1
     if record.phase is Phase.KEPT:
         total.kept_bytes += record.bytes + 100 * record.uploaded
