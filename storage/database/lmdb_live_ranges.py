@@ -8,6 +8,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.bodies import Range, live_ranges_of
 from trimaran.storage.database.checksums import check_value
+from trimaran.storage.database.lmdb_state import seek
 from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_checkpoint
 from trimaran.storage.keys import ENTRIES, u64
 
@@ -33,13 +34,13 @@ class CheckpointLiveRanges:
         """Return the first entry at or after `index` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
-            return _entry_at(cursor) if cursor.set_range(ENTRIES + u64(index)) else None
+            return _entry_at(cursor) if seek(cursor, ENTRIES + u64(index)) else None
 
     def last(self, end: int) -> int | None:
         """Return the last entry before `end` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
-            has_record = cursor.prev() if cursor.set_range(ENTRIES + u64(end)) else cursor.last()
+            has_record = cursor.prev() if seek(cursor, ENTRIES + u64(end)) else cursor.last()
             return _entry_at(cursor) if has_record else None
 
     def indexes(self, first: int, end: int) -> Iterator[int]:
@@ -52,7 +53,7 @@ class CheckpointLiveRanges:
         """Return the fingerprint that the state records for a live entry."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
-            cursor.set_range(ENTRIES + u64(index))
+            seek(cursor, ENTRIES + u64(index))
             return check_value(bytes(cursor.key()), cursor.value())
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[Range]]]:
@@ -78,7 +79,7 @@ class CheckpointLiveRanges:
         found: dict[int, list[tuple[int, int]]] = {}
         count = 0
         cursor = txn.cursor(db=self._tables.state)
-        has_record = cursor.set_range(ENTRIES + u64(first))
+        has_record = seek(cursor, ENTRIES + u64(first))
         while has_record and _entry_at(cursor) is not None:
             index, number, chunk_id = keys.read_entry_key(bytes(cursor.key()))
             if index >= end:

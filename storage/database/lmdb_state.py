@@ -158,7 +158,8 @@ class LmdbState:
         """Delete `key`. A missing key is not an error."""
         if 0 < len(key) <= KEY_BYTES_MAX:
             self._hot.pop(key, None)
-            self._txn.delete(key, db=self._state)
+            if not self._txn.delete(key, db=self._state):
+                _check_absence(self._txn.cursor(db=self._state), key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
@@ -171,6 +172,8 @@ class LmdbState:
         cursor = self._cursor(prefix)
         target = prefix + end
         is_found = (bytes(cursor.key()) == target or cursor.prev()) if seek(cursor, target) else cursor.last()
+        if is_found and bytes(cursor.key()) > target:
+            raise _out_of_order(target)
         return _record(cursor, prefix) if is_found else None
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
@@ -233,6 +236,27 @@ def _record(cursor: Cursor, prefix: bytes) -> tuple[bytes, bytes] | None:
     return (key, check_value(key, stored)) if key.startswith(prefix) else None
 
 
+def _check_absence(cursor: Cursor, key: bytes) -> None:
+    """Verify the records on both sides of a key that was not found. Raises `DamageError`.
+
+    A damaged key misleads some searches and not others. A timer that can be found but not deleted would run forever.
+    """
+    if has_next := seek(cursor, key):
+        _record(cursor, b"")
+    if cursor.prev() if has_next else cursor.last():
+        _record(cursor, b"")
+        if bytes(cursor.key()) >= key:
+            raise _out_of_order(key)
+
+
+def _out_of_order(key: bytes) -> DamageError:
+    return DamageError(f"the keys around {key!r} are out of order")
+
+
 def seek(cursor: Cursor, target: bytes) -> bool:
-    """Move to the first key ≥ `target`. Truncating the target is harmless, because no key exceeds the limit."""
-    return cursor.set_range(target[: KEY_BYTES_MAX + 1]) if target else cursor.first()
+    """Move to the first key ≥ `target`. Raises `DamageError` at a smaller key, on which the caller could loop."""
+    # Truncating the target is harmless, because no key exceeds the limit.
+    is_found = cursor.set_range(target[: KEY_BYTES_MAX + 1]) if target else cursor.first()
+    if is_found and bytes(cursor.key()) < target:
+        raise _out_of_order(target)
+    return is_found
