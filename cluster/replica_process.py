@@ -138,6 +138,11 @@ class ReplicaProcess:
     def _replica(self) -> Replica | RepairStub:
         return self._lifecycle.replica
 
+    @property
+    def has_store(self) -> bool:
+        """False while the store is unusable, or is being verified or opened, which takes longer the larger it is."""
+        return self._lifecycle.store is not None
+
     def _open_store(self) -> DiskStore:
         config = self._config
         return DiskStore(

@@ -1,0 +1,55 @@
+"""Exits a process whose event loop is stuck in an endless computation, so that it is restarted.
+
+Only the CPU time of the loop's thread counts. A slow disk, a busy machine or a paused VM never causes an exit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import structlog
+
+from trimaran.cluster.runtime.process import EXIT_FAILED
+
+STUCK_CPU_S = 30.0
+"""CPU time after which one iteration of the loop counts as endless. A tick normally takes milliseconds."""
+
+_CHECKS_PER_LIMIT = 10
+
+
+@contextmanager
+def watchdog(is_exempt: Callable[[], bool], limit_s: float = STUCK_CPU_S) -> Iterator[None]:
+    """Watch the running loop. `is_exempt` is called in another thread, and says whether long work is expected now."""
+    loop, thread_id = asyncio.get_running_loop(), threading.get_ident()
+    clock = time.pthread_getcpuclockid(thread_id)
+    log = structlog.get_logger().bind(**structlog.contextvars.get_contextvars())
+    responded, stopped = threading.Event(), threading.Event()
+
+    def watch() -> None:
+        since_s = time.clock_gettime(clock)
+        loop.call_soon_threadsafe(responded.set)
+        while not stopped.wait(limit_s / _CHECKS_PER_LIMIT):
+            cpu_s = time.clock_gettime(clock)
+            if responded.is_set() or is_exempt():
+                since_s = cpu_s
+                responded.clear()
+                loop.call_soon_threadsafe(responded.set)
+            elif cpu_s - since_s > limit_s:
+                stack = "".join(traceback.format_stack(sys._current_frames()[thread_id]))
+                log.critical("the event loop is stuck: exiting", cpu_s=round(cpu_s - since_s), stack=stack)
+                os._exit(EXIT_FAILED)
+
+    thread = threading.Thread(target=watch, name="watchdog", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
