@@ -32,6 +32,7 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, ResetRequest, SnapshotChunk
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_lost
+from trimaran.cluster.replica.crash_check import verify_after_crash
 from trimaran.cluster.replica.entry_repair import EntryRepairer, read_patches
 from trimaran.cluster.replica.known_damage.tracker import KnownDamage
 from trimaran.cluster.replica.replica import Replica
@@ -135,6 +136,8 @@ class Lifecycle:
         """Open the store and build the replica on it. Return a stub if that fails, or for a `blocking_error`."""
         self._close()
         try:
+            # Without peers there is no repair, so a finding could only prevent the start.
+            finding = None if self._is_alone else verify_after_crash(self._directory, self._known.tolerance.state_cause)
             store = self.store = self._open_store()
             store.tolerate(self._known.tolerance)
             self._mark_lost_if_needed(store)
@@ -148,7 +151,7 @@ class Lifecycle:
             unapplied = [index for index in damage.entries if index > store.checkpoint_index]
             if unapplied or not damage.entries:
                 blocking_error = DamageError(str(damage), unapplied)
-        if blocking_error is not None:
+        if (blocking_error := finding or blocking_error) is not None:
             return self._create_stub(blocking_error)
         try:
             replica = self._create_replica(

@@ -13,17 +13,21 @@ import asyncio
 import signal
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Protocol
 
 import structlog
 
-from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
+from trimaran.cluster.runtime.process import EXIT_DISK_FAILED, EXIT_FAILED
 
 POLL_S = 0.25
 """Interval at which the optional children are compared with those that are wanted."""
 RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
+
+_CRASHES = (EXIT_FAILED, EXIT_DISK_FAILED, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
 
 _log = structlog.get_logger()
 
@@ -36,6 +40,8 @@ class Child:
     argv: tuple[str, ...]
     descriptors: tuple[int, ...] = ()
     """The file descriptors that it inherits, besides the standard ones."""
+    crash_marker: Path | None = None
+    """An empty file that is created if it crashes or hangs, so that its successor can verify its data."""
 
 
 class OptionalChildren(Protocol):
@@ -77,7 +83,7 @@ async def supervise(
         on_stopping()
         for keeper in () if failure.done() else keepers:  # after a failure, it is stopping its children already
             keeper.cancel()
-        stops = (_stop(name, process, stop_s) for name, process in running.items())
+        stops = (_stop(child, running[child.name], stop_s) for child in children if child.name in running)
         await asyncio.gather(*stops, *keepers, return_exceptions=True)
     return code
 
@@ -124,7 +130,7 @@ async def _keep_running(child: Child, stop_s: float) -> int:
         try:
             code = await process.wait()
         finally:
-            await _stop(child.name, process, stop_s)
+            await _stop(child, process, stop_s)
         if code == EXIT_DISK_FAILED:
             return code
         delay_s = RESTART_S[0] if time.monotonic() - started_s > RESTART_S[1] else delay_s
@@ -155,14 +161,19 @@ async def _watch(
     return code
 
 
-async def _stop(name: str, process: asyncio.subprocess.Process, stop_s: float) -> None:
-    if process.returncode is not None:
-        return
-    process.terminate()
-    try:
-        async with asyncio.timeout(stop_s):
+async def _stop(child: Child, process: asyncio.subprocess.Process, stop_s: float) -> None:
+    """Stop a child unless it has exited, and leave its crash marker if it did not end well."""
+    has_hung = False
+    if process.returncode is None:
+        process.terminate()
+        try:
+            async with asyncio.timeout(stop_s):
+                await process.wait()
+        except TimeoutError:
+            _log.warning("a child process did not stop in time: killing it", process=child.name, waited_s=stop_s)
+            has_hung = True
+            process.kill()
             await process.wait()
-    except TimeoutError:
-        _log.warning("a child process did not stop in time: killing it", process=name, waited_s=stop_s)
-        process.kill()
-        await process.wait()
+    if child.crash_marker is not None and (has_hung or process.returncode in _CRASHES):
+        with suppress(OSError):  # the disk has failed, or the child has no data yet
+            child.crash_marker.touch(0o600)

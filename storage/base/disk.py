@@ -15,6 +15,8 @@ STORE = "store"
 """Name of the store's folder within the replica's directory."""
 STATE, LOG = "state", "log"
 """Names of the folders within `STORE`."""
+CRASH_MARKER = "crashed"
+"""An empty file next to a store whose process has crashed, so that its state must be verified."""
 DAMAGED_FOLDER = "damaged"
 """Name of the folder to which a damaged store is moved."""
 _MADV_DONTNEED = 4

@@ -14,21 +14,21 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-_HEADER = struct.Struct("<QHHHH")  # page number, unused, flags, end of the node offsets, unused
+HEADER = struct.Struct("<QHHHH")  # page number, unused, flags, end of the node offsets, unused
 _META = struct.Struct("<16x 24x LHH QQQQ Q 48x QQ")  # page size, …, free-list root, last page, transaction id
 # In a leaf: value size (low, high), flags, key size. In a branch the first three hold the child's page number.
-_NODE = struct.Struct("<HHHH")
-_BRANCH, _LEAF, _OVERFLOW = 1, 2, 1
-_EMPTY = 2**64 - 1
+NODE = struct.Struct("<HHHH")
+BRANCH, LEAF, OVERFLOW = 1, 2, 1
+EMPTY = 2**64 - 1
 
 
 class BrokenPagesError(Exception):
-    """The free list is missing or corrupt."""
+    """A page is missing or corrupt."""
 
 
 def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
     """Whether any page in use lies wholly or partly beyond the end of the file."""
-    pages = _Pages(path, page_bytes)
+    pages = Pages(path, page_bytes)
     try:
         beyond = set(range(pages.file_bytes // page_bytes, last_page + 1))
         return bool(beyond and beyond.difference(pages.free()))
@@ -38,7 +38,7 @@ def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
         pages.close()
 
 
-class _Pages:
+class Pages:
     """Reads the pages of an LMDB file. Visited pages are recorded, so that a cycle in the tree is detected."""
 
     def __init__(self, path: Path, page_bytes: int) -> None:
@@ -48,37 +48,39 @@ class _Pages:
         self.file_bytes = os.fstat(self._file).st_size
 
     def close(self) -> None:
+        """Close the file."""
         os.close(self._file)
 
     def free(self) -> Iterator[int]:
         """Yield the numbers of the free pages."""
-        metas = [_META.unpack(self._read_bytes(number, _META.size)) for number in (0, 1)]
+        metas = [_META.unpack(self.read_bytes(number, _META.size)) for number in (0, 1)]
         root = max(metas, key=lambda meta: meta[-1])[7]
-        return iter(()) if root == _EMPTY else self._free_pages_under(root)
+        return iter(()) if root == EMPTY else self._free_pages_under(root)
 
     def _free_pages_under(self, number: int) -> Iterator[int]:
-        page = self._read_bytes(number, self._page_bytes)
-        page_number, _, kind, end, _ = _HEADER.unpack_from(page)
+        page = self.read_bytes(number, self._page_bytes)
+        page_number, _, kind, end, _ = HEADER.unpack_from(page)
         if page_number != number or number in self._visited:
             raise BrokenPagesError
         self._visited.add(number)
-        for (offset,) in struct.iter_unpack("<H", page[_HEADER.size : end]):
-            low, middle, high, key_bytes = _NODE.unpack_from(page, offset)
-            value = page[offset + _NODE.size + key_bytes :]
-            if kind & _BRANCH:
+        for (offset,) in struct.iter_unpack("<H", page[HEADER.size : end]):
+            low, middle, high, key_bytes = NODE.unpack_from(page, offset)
+            value = page[offset + NODE.size + key_bytes :]
+            if kind & BRANCH:
                 yield from self._free_pages_under(low | middle << 16 | high << 32)
-            elif not kind & _LEAF:
+            elif not kind & LEAF:
                 raise BrokenPagesError
-            elif high & _OVERFLOW:
+            elif high & OVERFLOW:
                 (first,) = struct.unpack_from("<Q", value)
-                yield from _page_numbers(self._read_bytes(first, _HEADER.size + (low | middle << 16))[_HEADER.size :])
+                yield from _page_numbers(self.read_bytes(first, HEADER.size + (low | middle << 16))[HEADER.size :])
             else:
                 yield from _page_numbers(value)
 
-    def _read_bytes(self, number: int, size: int) -> bytes:
+    def read_bytes(self, number: int, size: int) -> bytes:
+        """Read `size` bytes from the start of a page."""
         start = number * self._page_bytes
         if start + size > self.file_bytes:
-            raise BrokenPagesError
+            raise BrokenPagesError(f"page {number} ends beyond the file")
         return os.pread(self._file, size, start)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import signal
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -136,3 +137,23 @@ async def test_scrub_finds_and_repairs_disk_corruption_without_loss(tmp_path: Pa
             answer = await cluster.ok(flipped, "POST", "/v1/queues/q/receive", {"max": 1000, "wait_ms": 1000})
             received += [message["body"] for message in answer["messages"]]
         assert received == [f"message {number}." for number in range(SENT)]
+
+
+async def test_replica_that_crashes_on_a_damaged_state_is_repaired_at_its_next_start(tmp_path: Path) -> None:
+    async with Cluster(tmp_path, 3, ("--scrub-interval-ms", "0")) as cluster:
+        await cluster.ok("n1", "PUT", "/v1/queues/q", {})
+        await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"messages": [{"body": ""}]})
+        await cluster.same_digest()
+        leader = await cluster.leader()
+        name = next(name for name in cluster.nodes if name != leader)
+        node, path = cluster.nodes[name], data_file(cluster, name)
+        shard = next(pid for pid in node.children() if b"cluster.shard" in Path(f"/proc/{pid}/cmdline").read_bytes())
+        os.kill(shard, signal.SIGSEGV)
+        await asyncio.to_thread(node.process.wait, 60)
+        path.write_bytes(path.read_bytes().replace(b"identity", b"Identity"))
+        node.start()
+        await repaired(cluster, leader, name)
+        assert "has a key out of order" in node.log.read_text()
+        await cluster.same_digest()
+        await stop(cluster, name)
+        assert not list(tmp_path.rglob("crashed"))

@@ -19,9 +19,16 @@ from trimaran.cluster.replica.side_files import has_never_had_members, read_memb
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import worker
 from trimaran.cluster.runtime.supervisor import Child
-from trimaran.storage.base.disk import STORE
+from trimaran.storage.base.disk import CRASH_MARKER, STORE
 
 _log = structlog.get_logger()
+
+
+def replica_child(config: ReplicaConfig) -> Child:
+    """Return the process of a replica, which is named after its directory."""
+    directory = Path(config.directory)
+    argv = worker("trimaran.cluster.shard", msgspec.json.encode(config).decode())
+    return Child(directory.name, argv, crash_marker=directory / CRASH_MARKER)
 
 
 class DataReplicas:
@@ -87,7 +94,7 @@ class DataReplicas:
             directory=str(directory),
             socket=str(Path(self._template.socket).with_name(socket_name(name))),
         )
-        return Child(directory.name, worker("trimaran.cluster.shard", msgspec.json.encode(config).decode()))
+        return replica_child(config)
 
     async def clean_up(self, running: Collection[str]) -> None:
         """Delete the directories of retired replicas whose processes have stopped, unless one may be a last copy."""

@@ -25,7 +25,7 @@ from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.node import without_seal_key
 from trimaran.node.config import TLS_FILES, Config, shard_ports
 from trimaran.node.notify import Notifier
-from trimaran.node.replicas import DataReplicas
+from trimaran.node.replicas import DataReplicas, replica_child
 from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_MARGIN_S = 2.0
@@ -226,7 +226,7 @@ def _children(
     ]
     inherited = () if state_descriptor is None else (state_descriptor,)
     return [
-        Child("shard-0", worker("trimaran.cluster.shard", msgspec.json.encode(shard).decode())),
+        replica_child(shard),
         *(
             Child(f"gateway-{g.number}", worker("trimaran.node.gateway", msgspec.json.encode(g).decode()), inherited)
             for g in gateways

@@ -199,6 +199,18 @@ async def test_optional_child_is_restarted_alone_and_stops_with_the_node(node: N
     assert await node.stopped() == 7
 
 
+@pytest.mark.parametrize(
+    ("code", "is_crash"), [(70, True), (-11, True), (-7, True), (0, False), (1, False), (-9, False)]
+)
+async def test_crash_of_an_optional_child_is_marked_before_its_restart(node: Node, tmp_path, code, is_crash) -> None:
+    started = node.started["marked"] = []
+    node.wanted = lambda: [Child("marked", [], crash_marker=tmp_path / "crashed")]
+    await until(lambda: started)
+    started[0].exit(code)
+    await until(lambda: len(started) == 2)
+    assert (tmp_path / "crashed").exists() == is_crash
+
+
 async def test_failed_disk_of_an_optional_child_stops_the_node(node: Node) -> None:
     node.started["one"][0].exit(EXIT_DISK_FAILED)
     assert await node.stopped() == EXIT_DISK_FAILED

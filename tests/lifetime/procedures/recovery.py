@@ -14,6 +14,7 @@ from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import NODES_MAX, grow_to, may_stop
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
+from trimaran.storage.base.disk import CRASH_MARKER
 
 PAGE = "recovery.md"
 SCRUB = commands(PAGE, "Damaged data")
@@ -57,6 +58,19 @@ async def lose_power(life: Life) -> None:
         machine.cut_power()
     await doctor_reports(site, survivor, UNAVAILABLE)
     await site.start(*others)
+
+
+@procedure(applies=lambda life: all(machine.is_under_test for machine in life.site.members))
+async def verify_after_crash(life: Life) -> None:
+    """One node verifies every page of its states, as it does after a crash, and must find no damage."""
+    site, machine = life.site, life.rng.choice(life.site.members)
+    await may_stop(site, machine)
+    await site.stop(machine)
+    for store in machine.disk.place.glob("shard-*/store"):
+        store.with_name(CRASH_MARKER).touch(0o600)
+    await site.start(machine)
+    await site.ready(machine, query="?for=rollout")
+    assert not (machine.disk.place / "shard-0" / CRASH_MARKER).exists(), "the state was not verified"
 
 
 @procedure()

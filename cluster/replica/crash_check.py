@@ -1,0 +1,38 @@
+"""Verifies a replica's state after its process has crashed, before LMDB opens it again.
+
+A damaged page can crash LMDB, or hide a record and so fail an assertion. The restarted process would replay the same
+entry and crash again, so the damage would never be repaired. The supervisor therefore leaves a marker after a crash.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import structlog
+
+from trimaran.storage.base.disk import CRASH_MARKER, STATE, STORE
+from trimaran.storage.base.protocols import DamageError, StorageFailure
+from trimaran.storage.database.lmdb_tables import FILE
+from trimaran.storage.database.lmdb_verification import verify_file
+
+_log = structlog.get_logger()
+
+
+def verify_after_crash(directory: Path, known_cause: str) -> DamageError | None:
+    """Return the damage that must be repaired before a replica runs on the store in `directory`, or None.
+
+    The marker stays until the state passes. `known_cause` is a finding that every replica has, and passes too. Raises
+    `DamageError` if the store must not even be opened, or `StorageFailure`.
+    """
+    marker, path = directory / CRASH_MARKER, directory / STORE / STATE / FILE
+    try:
+        if not marker.exists():
+            return None
+        if path.exists():
+            _log.warning("verifying the state after a crash", file_bytes=path.stat().st_size)
+            if (finding := verify_file(path)) is not None and str(finding) != known_cause:
+                return finding
+        marker.unlink()
+    except OSError as error:
+        raise StorageFailure(f"cannot verify the state: {error}") from error
+    return None

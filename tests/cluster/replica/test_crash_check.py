@@ -1,0 +1,75 @@
+"""After a crash, no replica runs on a damaged state: it would crash again before it could be repaired."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from tests.cluster.disk_cluster import DiskCluster
+from tests.cluster.replica.damage import check_nothing_is_lost, damages, filled, flip, follower, is_healthy, state_of
+from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.stub import RepairStub
+from trimaran.storage.base.disk import CRASH_MARKER
+
+
+def with_unread_records(cluster):
+    """Add records that only a verification reads."""
+    for lifecycle in cluster.lifecycles.values():
+        lifecycle.store.begin()
+        lifecycle.store.put(b"\xff a spare key", b"")
+        lifecycle.store.put(b"\xff the last key", b"the last value")
+        lifecycle.store.request_checkpoint()
+        lifecycle.store.commit(lifecycle.store.applied[0])
+    return cluster
+
+
+def crash(cluster, *names, old=b"", new=b""):
+    cluster.stop(*names)
+    for name in names:
+        path = state_of(cluster.path(name))
+        path.write_bytes(path.read_bytes().replace(old, new))
+        (cluster.path(name) / CRASH_MARKER).touch()
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with closing(DiskCluster(tmp_path)) as cluster:
+        yield with_unread_records(filled(cluster))
+
+
+def test_intact_state_is_verified_once(cluster, tmp_path):
+    crash(cluster, *cluster.names)
+    cluster.start()
+    cluster.run_until(lambda: is_healthy(cluster))
+    assert set(damages(cluster).values()) == {(0, 0)}
+    assert not list(tmp_path.rglob(CRASH_MARKER))
+
+
+@pytest.mark.parametrize("has_damaged_log", [False, True])
+@pytest.mark.parametrize(
+    ("old", "new", "may_open"), [(b"last value", b"last valuE", True), (b"\xff the last", b"\x00 the last", False)]
+)
+def test_damaged_state_is_replaced_before_a_replica_runs(cluster, tmp_path, old, new, may_open, has_damaged_log):
+    name = follower(cluster)
+    crash(cluster, name, old=old, new=new)
+    if has_damaged_log:
+        flip(cluster.path(name))
+    cluster.start(name)
+    assert isinstance(cluster.replicas[name], RepairStub)
+    assert (cluster.lifecycles[name].store is not None) == may_open
+    cluster.run_until(lambda: isinstance(cluster.replicas[name], Replica))
+    assert new not in state_of(cluster.path(name)).read_bytes()
+    with_unread_records(cluster)  # they are in no log, from which the state may have been rebuilt
+    cluster.run_until(lambda: is_healthy(cluster))
+    assert not list(tmp_path.rglob(CRASH_MARKER))
+    check_nothing_is_lost(cluster)
+
+
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_bad_record_on_every_replica_does_not_prevent_the_start(tmp_path, names):
+    with closing(DiskCluster(tmp_path, names)) as cluster:
+        crash(with_unread_records(filled(cluster)), *names, old=b"last value", new=b"last valuE")
+        cluster.start()
+        cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
+        check_nothing_is_lost(cluster)
