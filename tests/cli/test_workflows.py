@@ -46,3 +46,7 @@ async def test_workflows_are_listed_shown_and_cancelled(
         assert await trimaran("cancel", "w:images", "--yes") == (0, "workflow w:images is cancelled")
         await start(node, "done", {"group": 0}, queue="images")
         assert "had already ended: succeeded" in (await trimaran("cancel", "done:images", "--yes"))[1]
+        assert "use app.workflow(id) in Python" in (await trimaran("show", "w:images:3"))[1]
+        monkeypatch.setenv("COLUMNS", "80")
+        await start(node, "f" * 32, STEP, queue="images", name="shop.tasks.publish")
+        assert "f" * 32 + ":images" in (await trimaran("list", "images"))[1]

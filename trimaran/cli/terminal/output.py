@@ -15,6 +15,8 @@ from trimaran.api.input.values import parse_duration_ms
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
 UNFOLDED_NAME_MAX = 32
+FOLDED_COLUMN_WIDTH = 9
+"""A longer name is not folded either if it leaves this width, with padding, to each other column."""
 DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
@@ -91,14 +93,16 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, num
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     cells = [[_cell(value) for value in row] for row in rows]
     # The first column has names or ids, which are hard to copy if they are folded.
-    has_short_names = all(len(row[0]) <= UNFOLDED_NAME_MAX for row in cells)
+    console = Console(markup=False, highlight=False)
+    name_max = max(UNFOLDED_NAME_MAX, console.width - FOLDED_COLUMN_WIDTH * (len(columns) - 1))
+    has_short_names = all(len(row[0]) <= name_max for row in cells)
     for position, column in enumerate(columns):
         justify: Literal["right", "left"] = "right" if column in numbers else "left"
         table.add_column(column, justify=justify, overflow="fold", no_wrap=position == 0 and has_short_names)
     for row in cells:
         # Markup is switched off below, so users' text cannot be interpreted as formatting.
         table.add_row(*row)
-    Console(markup=False, highlight=False).print(table)
+    console.print(table)
 
 
 def print_fields(response: Mapping[str, object]) -> None:
