@@ -227,13 +227,17 @@ class Orchestrating(Application):
         return self.queues[len(workflow.later_stages) % 2]
 
     async def _upload(self) -> None:
-        home, nodes, protocol = self.queues[0], [], self.rng.choice(("json", "msgpack"))
-        stages = [[home.content() for _ in range(self.rng.choice((1, 2, 6)))] for _ in range(self.rng.choice((2, 16)))]
+        first_queue, nodes, protocol = self.queues[0], [], self.rng.choice(("json", "msgpack"))
+        stages = [
+            [first_queue.content() for _ in range(self.rng.choice((1, 2, 6)))] for _ in range(self.rng.choice((2, 16)))
+        ]
         for number, stage in enumerate(stages, 1):
             name = self.queues[(len(stages) - number) % 2].name
             nodes += [{"group": len(stage)}, *({"queue": name, "message": encode(each, protocol)} for each in stage)]
         nodes.insert(0, {"chain": len(nodes)})
-        home.model.workflow = workflow = WorkflowModel(f"{home.path}/workflows/{self.rng.getrandbits(64):x}", stages)
+        first_queue.model.workflow = workflow = WorkflowModel(
+            f"{first_queue.path}/workflows/{self.rng.getrandbits(64):x}", stages
+        )
         for first in range(0, len(nodes), 5):
             part = {"first": first, "nodes": nodes[first : first + 5], "timeout_ms": YEAR_DAYS * DAY_MS}
             await self.client.request("POST", workflow.path, part, protocol)

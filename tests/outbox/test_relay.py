@@ -13,6 +13,7 @@ from tests.outbox.shop import Shop, bodies, only_postgres, only_sqlite, running,
 from trimaran import Full, NotFound, TrimaranError, Unavailable
 from trimaran.outbox import Relay, sender
 from trimaran.outbox.relay import _Destination, open_database
+from trimaran.outbox.store import Store
 from trimaran.tasks import App
 
 
@@ -239,3 +240,14 @@ async def test_outbox_backs_off_further_if_many_destinations_are_rejected(tmp_pa
         relay._turns[0] = None
         await relay._serve(destination)
     assert destination.backoff_s == backoff_s
+
+
+@pytest.mark.parametrize(("ids", "discarded"), [([1, 4], [1, 2, 4]), ([2, 4], [4]), (None, [1, 2, 4])])
+async def test_outbox_discards_all_parts_of_a_workflow_but_not_the_rest_of_a_group(shop, ids, discarded):
+    for kind in ("workflows", "queues"):
+        for group, error in (("a", "rejected"), ("a", None), ("b", None)):
+            insert(shop, destination=f"{kind}/orders", message_group=group, error=error)
+    store = Store(open_database(shop.url))
+    assert await store.discard(ids) == discarded
+    await store.close()
+    assert shop.count() == 6 - len(discarded)

@@ -54,7 +54,7 @@ class PendingRef(NamedTuple):
             if now_s() >= until_s:
                 raise TimeoutError(
                     f"job {self.id} has not been found in {self.queue}: check that its transaction has committed, and "
-                    "see `trimaran outbox status`"
+                    "see `trimaran outbox status`; a queue that deduplicates by content may also have dropped it"
                 )
             await asyncio.sleep(min(pause_s, until_s - now_s()))
             pause_s = min(1.5 * pause_s, POLL_MAX_S)

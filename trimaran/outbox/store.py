@@ -15,7 +15,7 @@ from uuid import uuid4
 import msgspec
 
 from trimaran.outbox.database import CLAIMS, ROWS, Database
-from trimaran.outbox.rows import ROW_BYTES_MAX
+from trimaran.outbox.rows import ROW_BYTES_MAX, WORKFLOWS
 from trimaran.tasks.runtime.threads import Threads
 
 CLAIM_S = 5.0
@@ -235,15 +235,27 @@ class Store:
 
     async def retry(self, ids: Sequence[int] | None) -> list[int]:
         """Let these parked rows be sent again, or all of them. Returns the ids of those that were parked."""
-        return await self._change_parked(f"UPDATE {ROWS} SET error = NULL", ids)
+        return await self._change(f"UPDATE {ROWS} SET error = NULL WHERE {self._is_parked(ids)}", ids)
 
     async def discard(self, ids: Sequence[int] | None) -> list[int]:
-        """Delete these parked rows, or all of them. Returns the ids of those that were parked."""
-        return await self._change_parked(f"DELETE FROM {ROWS}", ids)
+        """Delete these parked rows, or all of them, and the other parts of their workflows. Returns the ids."""
+        is_chosen = self._is_parked(ids)
+        return await self._change(
+            f"""
+            DELETE FROM {ROWS} WHERE id IN (
+                SELECT id FROM {ROWS} WHERE {is_chosen}
+                UNION ALL
+                SELECT id FROM {ROWS} WHERE (destination, message_group) IN (
+                    SELECT destination, message_group FROM {ROWS}
+                    WHERE {is_chosen} AND substr(destination, 1, {len(WORKFLOWS)}) = '{WORKFLOWS}'))""",
+            ids,
+        )
 
-    async def _change_parked(self, change: str, ids: Sequence[int] | None) -> list[int]:
-        chosen = "" if ids is None else f"AND {self._sql.has_id}"
-        found = await self._run(f"{change} WHERE error IS NOT NULL {chosen} RETURNING id", ids=_json(ids))
+    def _is_parked(self, ids: Sequence[int] | None) -> str:
+        return "error IS NOT NULL" + ("" if ids is None else f" AND {self._sql.has_id}")
+
+    async def _change(self, sql: str, ids: Sequence[int] | None) -> list[int]:
+        found = await self._run(f"{sql} RETURNING id", ids=_json(ids))
         return sorted(row_id for (row_id,) in found)
 
     async def _update_claim(self, claim: Claim, changes: str, **parameters: Any) -> None:
