@@ -27,7 +27,17 @@ POLL_S = 0.25
 RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
-_CRASHES = (EXIT_FAILED, EXIT_DISK_FAILED, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
+_UNKNOWN_EXIT = 255
+"""asyncio's exit code for a child that had just died when it was signalled."""
+_CRASHES = (
+    EXIT_FAILED,
+    EXIT_DISK_FAILED,
+    _UNKNOWN_EXIT,
+    -signal.SIGSEGV,
+    -signal.SIGBUS,
+    -signal.SIGABRT,
+    -signal.SIGFPE,
+)
 
 _log = structlog.get_logger()
 

@@ -30,8 +30,8 @@ def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
     """Whether any page in use lies wholly or partly beyond the end of the file."""
     pages = Pages(path, page_bytes)
     try:
-        beyond = set(range(pages.file_bytes // page_bytes, last_page + 1))
-        return bool(beyond and beyond.difference(pages.free()))
+        end = pages.file_bytes // page_bytes
+        return last_page >= end and len({each for each in pages.free() if end <= each <= last_page}) <= last_page - end
     except (BrokenPagesError, struct.error):
         return True
     finally:

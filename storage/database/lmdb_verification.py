@@ -22,6 +22,8 @@ _FORMAT = (0xBEEFC0DE, 1)
 _TREE = struct.Struct("<4x HH 24x QQ")
 _OVERFLOW_HEADER = struct.Struct("<Q 2x HL")  # page number, flags, number of pages
 _OVERFLOW_PAGE, _NAMED_TREE = 4, 2
+_TREE_FLAGS, _INTEGER_KEYS = 0x7E, 0x08  # the free list's other flags are those of the environment
+_PAGE_SIZES = (4096, 8192, 16384, 32768)
 _DEPTH_MAX = 32
 
 
@@ -33,19 +35,21 @@ class _Tree(NamedTuple):
 
 
 def verify_file(path: Path) -> DamageError | None:
-    """Return the finding for the first record that fails its checksum, or None. Skip a file in an unknown format.
+    """Return the finding for the first record that fails its checksum, or None.
 
     Raises `DamageError` if the structure is damaged, so that LMDB must not open the file. Raises `OSError`.
     """
     with path.open("rb") as file:
-        magic, version, page_bytes = _START.unpack(file.read(_START.size).ljust(_START.size))
-    if (magic, version) != _FORMAT:
-        return None
-    with closing(Pages(path, page_bytes)) as pages:
-        try:
+        start = file.read(_START.size)
+    if not start or int.from_bytes(start[24:28], "little") == _FORMAT[0]:
+        return None  # a new file, or one of LMDB 1.0, whose longer header moves the magic number
+    try:
+        page_bytes = _START.unpack(start)[-1]
+        _require(page_bytes in _PAGE_SIZES, 0, "has a wrong page size")
+        with closing(Pages(path, page_bytes)) as pages:
             return _Verifier(pages, page_bytes).run()
-        except (BrokenPagesError, struct.error) as error:
-            raise DamageError(f"the structure of {path} is damaged: {error}") from error
+    except (BrokenPagesError, struct.error) as error:
+        raise DamageError(f"the structure of {path} is damaged: {error}") from error
 
 
 def _require(condition: bool, number: int, finding: str) -> None:
@@ -58,8 +62,13 @@ class _Verifier:
 
     def __init__(self, pages: Pages, page_bytes: int) -> None:
         self._pages, self._page_bytes = pages, page_bytes
+        for number in (0, 1):
+            start = _START.unpack(pages.read_bytes(number, _START.size))
+            _require(start == (*_FORMAT, page_bytes), number, "has a wrong header")
         metas = [_META.unpack(pages.read_bytes(number, _META.size)) for number in (0, 1)]
-        self._free_list, self._named_trees, self._last_page, _ = max(metas, key=lambda meta: meta[-1])
+        self._free_list, self._named_trees, self._last_page, latest = max(metas, key=lambda meta: meta[-1])
+        _require(metas[latest % 2][-1] == latest, 1 - latest % 2, "has a wrong transaction id")
+        self._free_beyond_file = 0
         self._is_claimed = bytearray(pages.file_bytes // page_bytes)
 
     def run(self) -> DamageError | None:
@@ -75,6 +84,8 @@ class _Verifier:
         for _, value in self._records(self._free_list, is_free_list=True):
             for number in struct.unpack_from(f"<{int.from_bytes(value[:8], 'little')}Q", value, 8):
                 self._claim(number)
+        is_complete = self._last_page < len(self._is_claimed) + self._free_beyond_file
+        _require(is_complete, self._last_page, "lies beyond the end of the file")
         return finding
 
     def _claim(self, number: int) -> None:
@@ -83,13 +94,16 @@ class _Verifier:
         if number < len(self._is_claimed):
             _require(not self._is_claimed[number], number, "is used twice")
             self._is_claimed[number] = True
+        else:
+            self._free_beyond_file += 1
 
     def _records(
         self, description: bytes, node_flags: tuple[int, ...] = (0, OVERFLOW), is_free_list: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records of a tree, and check that a search would find each of them."""
         tree, count = _Tree(*_TREE.unpack(description)), 0
-        _require(tree.depth <= _DEPTH_MAX and (is_free_list or not tree.flags), tree.root, "is a root of another kind")
+        has_right_flags = tree.flags & _TREE_FLAGS == _INTEGER_KEYS if is_free_list else not tree.flags
+        _require(tree.depth <= _DEPTH_MAX and has_right_flags, tree.root, "is a root of another kind")
         previous = (b"", False)
         for number, key, value in () if tree.root == EMPTY else self._walk(tree.root, tree.depth, node_flags):
             position = (key[::-1] if is_free_list else key, value is not None)  # its keys are little-endian
@@ -131,6 +145,7 @@ class _Verifier:
         own_number, kind, count = _OVERFLOW_HEADER.unpack(self._pages.read_bytes(first, HEADER.size))
         fits = HEADER.size + size <= count * self._page_bytes
         _require(own_number == first and kind == _OVERFLOW_PAGE and fits, first, "has a wrong header")
+        _require(first + count <= len(self._is_claimed), first, "has a value that ends beyond the file")
         for number in range(first, first + count):
             self._claim(number)
         return self._pages.read_bytes(first, HEADER.size + size)[HEADER.size :]

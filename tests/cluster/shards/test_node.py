@@ -200,7 +200,7 @@ async def test_optional_child_is_restarted_alone_and_stops_with_the_node(node: N
 
 
 @pytest.mark.parametrize(
-    ("code", "is_crash"), [(70, True), (-11, True), (-7, True), (0, False), (1, False), (-9, False)]
+    ("code", "is_crash"), [(70, True), (-11, True), (255, True), (0, False), (1, False), (-9, False)]
 )
 async def test_crash_of_an_optional_child_is_marked_before_its_restart(node: Node, tmp_path, code, is_crash) -> None:
     started = node.started["marked"] = []

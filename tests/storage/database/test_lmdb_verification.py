@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import shutil
@@ -12,6 +13,7 @@ import pytest
 
 from tests.storage.database.test_lmdb_pages import PAGE_BYTES, opened
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
+from trimaran.storage.database.lmdb_pages import is_truncated
 from trimaran.storage.database.lmdb_verification import verify_file
 from trimaran.storage.log.recovery import NO_CHECKPOINT
 
@@ -71,6 +73,31 @@ def test_flipped_bit_is_detected_or_harmless(tmp_path):
                         assert dict(state.scan(b"")) == {key: state.get(key) for key in RECORDS} == RECORDS, at
                 os.pwrite(file.fileno(), content[at : at + 1], at)
     assert verdicts == {False, True}
+
+
+def test_flipped_bit_in_a_meta_page_is_detected_or_leaves_a_usable_file(tmp_path):
+    path, verdicts = filled(tmp_path), set()
+    with closing(opened(tmp_path)) as state:
+        state.write_checkpoint(NO_CHECKPOINT)  # so that both meta pages lead to the same records
+    content = path.read_bytes()
+    for page, at, bit in itertools.product((0, PAGE_BYTES), range(152), (0x01, 0x04, 0x10)):
+        damaged = bytearray(content)
+        damaged[page + at] ^= bit
+        path.write_bytes(damaged)
+        verdicts.add(verdict := passes(path))
+        if verdict:
+            with suppress(lmdb.InvalidError), closing(opened(tmp_path)) as state:
+                state.write_checkpoint(NO_CHECKPOINT)
+                assert dict(state.scan(b"")) == RECORDS
+    assert verdicts == {False, True}
+    path.write_bytes(content)
+    assert is_truncated(path, 2**64 - 1, PAGE_BYTES)
+
+
+def test_empty_file_and_newer_lmdb_format_are_no_damage(tmp_path):
+    (tmp_path / "empty").touch()
+    lmdb.open(str(tmp_path), lib_version=1).close()
+    assert verify_file(tmp_path / "empty") is verify_file(tmp_path / "data.mdb") is None
 
 
 def test_bad_record_is_returned_and_bad_structure_is_raised(tmp_path):
