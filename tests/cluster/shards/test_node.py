@@ -211,6 +211,13 @@ async def test_crash_of_an_optional_child_is_marked_before_its_restart(node: Nod
     assert (tmp_path / "crashed").exists() == is_crash
 
 
+async def test_child_that_ignores_its_stop_is_killed_and_marked(tmp_path) -> None:
+    process = FakeProcess()
+    process.kill = lambda: process.exit(-9)
+    await supervisor._stop(Child("hung", [], crash_marker=tmp_path / "crashed"), process, stop_s=0)
+    assert (process.returncode, (tmp_path / "crashed").exists()) == (-9, True)
+
+
 async def test_failed_disk_of_an_optional_child_stops_the_node(node: Node) -> None:
     node.started["one"][0].exit(EXIT_DISK_FAILED)
     assert await node.stopped() == EXIT_DISK_FAILED
