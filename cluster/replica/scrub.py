@@ -166,7 +166,7 @@ class Scrub:
         self._digested: SpanDigest | None = None
         self._log_check: BackgroundRead | None = None
         self._log_check_ms = -1
-        self._log_checked_ms = -1
+        self._log_checked_ms = self._state_checked_ms = -1
         self._known_damage_ms = -1
         """The last pass that met the known damage."""
         self._votes: dict[int, _Votes] = {}
@@ -266,15 +266,16 @@ class Scrub:
     def _count_finished_pass(self, now_ms: int) -> None:
         """Count the pass as finished on this node once both the last span and the log have been read."""
         marker, digested = self._marker, self._digested
-        if marker is None or digested is None or digested.next_key or self._log_checked_ms != marker.pass_ms:
-            return
-        if self.counters.began_ms != marker.pass_ms:
-            self.counters.began_ms, self.counters.ended_ms = marker.pass_ms, now_ms
+        if marker is not None and digested is not None and not digested.next_key:
+            self._state_checked_ms = marker.pass_ms
+        pass_ms = min(self._state_checked_ms, self._log_checked_ms)  # the next pass may have begun meanwhile
+        if pass_ms >= 0 and self.counters.began_ms != pass_ms:
+            self.counters.began_ms, self.counters.ended_ms = pass_ms, now_ms
             self.counters.passes += 1
-            self.counters.clean_passes += self._known_damage_ms != marker.pass_ms
-            _log.info("scrub finished", took_ms=now_ms - marker.pass_ms)
+            self.counters.clean_passes += self._known_damage_ms < pass_ms
+            _log.info("scrub finished", took_ms=now_ms - pass_ms)
             # This pass has rechecked the spans that the previous one left undecided.
-            self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= marker.pass_ms}
+            self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= pass_ms}
 
     # --- digests ------------------------------------------------------------------------------------------------------
 
