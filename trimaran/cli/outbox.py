@@ -152,7 +152,7 @@ def discard(
     yes: Yes = False,
     json: Json = False,
 ) -> int:
-    """Delete parked rows without sending them, so that their groups continue.
+    """Delete parked rows without sending them, so that their groups continue. A workflow loses all its rows.
 
     ```
     trimaran outbox discard 17 --django --yes
