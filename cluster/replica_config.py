@@ -41,3 +41,5 @@ class ReplicaConfig(msgspec.Struct, frozen=True):
     auto_finish_upgrade: bool = False
     replica: str = ""
     shard_ports: list[int] = []
+    storage_key: str = ""
+    """The path of the key file, or empty."""

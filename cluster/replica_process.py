@@ -47,6 +47,7 @@ from trimaran.cluster.runtime.process import (
     forever,
 )
 from trimaran.storage.base.disk import UnusableError, free_bytes
+from trimaran.storage.base.key_file import read_keys
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.disk_store import DiskStore
 
@@ -74,6 +75,7 @@ class ReplicaProcess:
             election_max_s=config.election_max_ms / 1000,
         )
         self._tls = Tls(config.tls, config.node) if config.tls is not None else None
+        self._keys = read_keys(Path(config.storage_key)) if config.storage_key else []
         self._meter, self._metrics = ProcessMeter(), ReplicaMetrics()
         assignment = self._assignment = Assignment(config)
         self._name = assignment.name
@@ -95,6 +97,7 @@ class ReplicaProcess:
             create_replica=self._create_replica,
             post=lambda node, message: self._peers.send(node, message),
             monotonic=time.monotonic,
+            keys=self._keys,
         )
         self._check_members()
         self._peers = Peers(
@@ -150,6 +153,7 @@ class ReplicaProcess:
             bytes_max=config.store_bytes_max,
             reserve_bytes=config.disk_reserve_bytes,
             identity=store_name(config.shard, self._name, config.cluster),
+            keys=self._keys,
             on_migration=lambda old, new: _log.info("migrating the store", from_format=old, to_format=new),
             on_migration_progress=lambda done, of: _log.info(
                 "store migration progress", copied_bytes=done, of_bytes=of

@@ -87,6 +87,8 @@ SESSION_GRACE_LEVEL = 9
 """An expired session has a grace period, so that it outlasts a jump of cluster time (`storage.rules.sessions`)."""
 WORKFLOWS_LEVEL = 9
 """Workflows have a record, and the cluster enqueues their steps (`storage.rules.workflows`)."""
+ENCRYPTION_LEVEL = 9
+"""An existing store may be encrypted, because every member can install its snapshots."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

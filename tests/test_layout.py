@@ -155,7 +155,7 @@ def test_every_module_has_one_name() -> None:
         f"{path.relative_to(ROOT)}: {found[0].strip()}"
         for path in [*SOURCES, *OTHERS]
         for found in BARE.finditer(path.read_text())
-        if found["floor"] is None or list((ROOT / found["floor"]).glob(f"{found['module']}*"))
+        if found["floor"] is None or found["module"] in {each.stem for each in (ROOT / found["floor"]).iterdir()}
     ]
     assert not bare, "say `trimaran.` before it"
 

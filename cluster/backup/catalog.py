@@ -145,7 +145,7 @@ class Catalog:
     """Reads and writes one cluster's objects. Thread-safe. Methods raise `BackupError`."""
 
     def __init__(self, destination: Destination, codec: Codec, cluster: str) -> None:
-        self.destination, self._codec, self.cluster = destination, codec, cluster
+        self.destination, self.codec, self.cluster = destination, codec, cluster
 
     # --- objects ------------------------------------------------------------------------------------------------------
 
@@ -159,7 +159,7 @@ class Catalog:
 
     def write(self, path: str, content: bytes) -> ObjectRef:
         """Store an object."""
-        stored = self._codec.encode(path, content)
+        stored = self.codec.encode(path, content)
         self.destination.put(path, stored)
         return ObjectRef(path, len(stored))
 
@@ -169,7 +169,7 @@ class Catalog:
         if (error := self.check_size(ref, None if stored is None else len(stored))) is not None:
             raise error
         assert stored is not None
-        return self._codec.decode(ref.path, stored, self._location(ref.path))
+        return self.codec.decode(ref.path, stored, self._location(ref.path))
 
     def check_size(self, ref: ObjectRef, size: int | None) -> DamagedObjectError | None:
         """Return the error for an object that was found with `size` bytes or not at all, or None if that is right."""
@@ -204,12 +204,12 @@ class Catalog:
         stored = self.destination.get(path)
         if stored is None:
             raise DamagedObjectError(self._location(path), "is missing")
-        return msgspec.json.decode(self._codec.decode(path, stored, self._location(path)), type=Point)
+        return msgspec.json.decode(self.codec.decode(path, stored, self._location(path)), type=Point)
 
     def create_point(self, point: Point) -> bool:
         """Write a manifest unless its number is taken. Return whether it was free."""
         path = self.point_path(point.number)
-        return self.destination.create(path, self._codec.encode(path, msgspec.json.encode(point)))
+        return self.destination.create(path, self.codec.encode(path, msgspec.json.encode(point)))
 
     def intact_point(self, numbers: list[int], position: int) -> Point | None:
         """Return the newest point up to `numbers[position]` whose manifest is intact, or None."""

@@ -11,6 +11,16 @@ class PermanentError(BackupError):
     """Trying again cannot help, so a scheduled backup exits."""
 
 
+class PlainBackupError(PermanentError):
+    """The backup would expose messages that the nodes encrypt."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the cluster's storage is encrypted, so its backups must be too: use --key instead of --plain, with a new "
+            "destination. trimaran backup key creates a key"
+        )
+
+
 class DamagedObjectError(BackupError):
     """An object is missing, or differs from the one that was written."""
 

@@ -70,6 +70,7 @@ class Codec:
     """Encodes and verifies objects, with one key or without encryption. Thread-safe."""
 
     def __init__(self, key: bytes | None) -> None:
+        self.is_plain = key is None
         self._cipher = None if key is None else AESGCM(key)
         self._fingerprint = _NO_KEY if key is None else hashlib.sha256(KEY_PREFIX.encode() + key).digest()[:8]
 

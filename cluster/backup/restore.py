@@ -15,7 +15,7 @@ import fcntl
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -35,6 +35,7 @@ from trimaran.cluster.replica.shards.layout import FILE as LAYOUT_FILE
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, stored_replicas, write_layout
 from trimaran.cluster.replica.side_files import write_members
 from trimaran.storage import machine
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.digests import WHOLE, digest_span
 from trimaran.storage.base.disk import STATE, STORE, UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.private_files import ensure_private_folder
@@ -42,6 +43,7 @@ from trimaran.storage.base.protocols import BodyBatch, SnapshotError, StorageFai
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_state import trimming
 from trimaran.storage.database.lmdb_tables import FILE
+from trimaran.storage.database.snapshots import Trailer
 from trimaran.storage.keys import MEMBERSHIP_KEY
 from trimaran.storage.levels import BACKUP_LEVEL, LEVEL_MAX, read_level
 from trimaran.storage.log.body_export import encode_partial_entries
@@ -80,6 +82,12 @@ def find_damage(catalog: Catalog, point: Point, shards: Iterable[int] | None = N
     return [found for ref in refs if (found := catalog.check_size(ref, sizes.get(ref.path))) is not None]
 
 
+def was_encrypted(catalog: Catalog, point: Point) -> bool:
+    """Whether a point was taken from encrypted storage. Raises `BackupError`."""
+    with unless_pruned(catalog, point):
+        return Trailer(catalog.snapshot(point).state_bytes).has_key
+
+
 def _objects(snapshot: Snapshot, log: list[ObjectRef]) -> list[ObjectRef]:
     return [*(bodies.stored for bodies in snapshot.bodies), *snapshot.state, *log]
 
@@ -115,11 +123,19 @@ def _remove_unfinished(data: Path) -> None:
 
 
 def restore(
-    restoration: Restoration, data: Path, node: str, store_bytes_max: int, progress: Progress, *, rereads: bool = False
+    restoration: Restoration,
+    data: Path,
+    node: str,
+    store_bytes_max: int,
+    progress: Progress,
+    *,
+    rereads: bool = False,
+    keys: Sequence[StorageKey] = (),
 ) -> None:
     """Make the empty directory `data` that of `node` in the new cluster. After a `BackupError` it is still empty.
 
     With `rereads`, every needed body is read back. Otherwise only the fingerprints of their entries are compared.
+    The stores are encrypted with the first of `keys`, if any, whichever key the backed-up cluster had.
     """
     check_empty(data)
     staging = data / STAGING
@@ -133,7 +149,7 @@ def restore(
         lock = _lock(data)
         try:
             _remove_unfinished(data)  # left by a restore that was killed
-            layout = _build_all(restoration, staging, node, store_bytes_max, progress, rereads)
+            layout = _build_all(restoration, staging, node, store_bytes_max, keys, progress, rereads)
             for name in layout.replicas_on(node):
                 directory_of(staging, name).rename(directory_of(data, name))
             if layout.shard_map.version:
@@ -185,7 +201,13 @@ def _explained(data: Path) -> Iterator[None]:
 
 
 def _build_all(
-    restoration: Restoration, staging: Path, node: str, bytes_max: int, progress: Progress, rereads: bool
+    restoration: Restoration,
+    staging: Path,
+    node: str,
+    bytes_max: int,
+    keys: Sequence[StorageKey],
+    progress: Progress,
+    rereads: bool,
 ) -> Layout:
     """Build shard 0 in `staging`, and the node's data shards in folders of it. Return the new layout."""
     point, founded = restoration.point, initial_identity(node, restoration.peers).cluster
@@ -193,7 +215,8 @@ def _build_all(
     logs = restoration.catalog.logs_of(point)
 
     def opener(directory: Path, name: str) -> Callable[[], DiskStore]:
-        return lambda: DiskStore(directory, bytes_max=bytes_max, identity=store_name(shard_of(name), name, founded))
+        identity = store_name(shard_of(name), name, founded)
+        return lambda: DiskStore(directory, bytes_max=bytes_max, identity=identity, keys=keys)
 
     with _loaded(restoration, 0, logs[0], staging, opener(staging, node), progress, rereads) as store:
         before = read_shard_map(store)

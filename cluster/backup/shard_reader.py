@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from trimaran import __version__
 from trimaran.cluster.backup.catalog import OBJECT_BYTES
-from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError
+from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError, PlainBackupError
 from trimaran.cluster.backup.feed import Feed
 from trimaran.cluster.backup.log_tail import LogTail
 from trimaran.cluster.backup.snapshot import POLL_S
@@ -27,8 +27,9 @@ _Response = TypeVar("_Response", BackupLogResponse, BackupHoldResponse)
 class ShardReader:
     """Reads from the replicas of one shard. Methods raise `BackupError` and `StoppedError`."""
 
-    def __init__(self, feed: Feed) -> None:
-        self.feed = feed
+    def __init__(self, feed: Feed, *, is_plain: bool = False) -> None:
+        """A backup that `is_plain` must not read from an encrypted replica."""
+        self.feed, self._is_plain = feed, is_plain
         self.cluster = ""
         """The cluster of the leader that responded last."""
         self.source = ""
@@ -100,6 +101,8 @@ class ShardReader:
             feed.send(node, BackupLogRequest(number, tail.index, OBJECT_BYTES, keep_after, (tail.term, tail.at_ms)))
         while True:
             response = self.await_response(BackupLogResponse, node, number, feed.monotonic() + REQUEST_TIMEOUT_S)
+            if self._is_plain and response is not None and response.is_encrypted:
+                raise PlainBackupError
             view = feed.view()
             if response is not None or node not in view.sending or node not in view.sources:
                 return response

@@ -3,6 +3,8 @@
 Bodies are uploaded as they arrive. The state is spooled to a temporary file, because a source discards its copy if the
 receiver pauses for long. The last batches of bodies are spooled too. They contain recent entries whole, so the state
 decides which of those are uploaded. It also decides which body objects of the previous snapshot are still needed.
+
+Spooled bodies are encrypted with a key that exists only in this process, as does the key of an encrypted state.
 """
 
 from __future__ import annotations
@@ -14,10 +16,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from isal.isal_zlib import crc32
-
 from trimaran.cluster.backup.catalog import OBJECT_BYTES, BodiesRef, Progress, Snapshot, Uploads
-from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
+from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, PlainBackupError
 from trimaran.cluster.backup.feed import Feed
 from trimaran.cluster.backup.inventory import upload_inventory
 from trimaran.cluster.backup.space import SpaceCheck
@@ -25,9 +25,10 @@ from trimaran.cluster.network.wire import BackupSnapshotRequest, BackupSnapshotR
 from trimaran.cluster.raft.messages import Message, SnapshotRequest
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.storage.base.cipher import Cipher, StorageKey
 from trimaran.storage.base.protocols import BodyBatch, DamageError
 from trimaran.storage.database.snapshot_reader import SnapshotReader, StateSummary, read_snapshot
-from trimaran.storage.database.snapshots import CHECKSUM_BYTES
+from trimaran.storage.database.snapshots import Trailer
 from trimaran.storage.log.body_export import decode_partial_entries, encode_partial_entries
 
 NO_SOURCE_TIMEOUT_S = 30.0
@@ -82,7 +83,8 @@ class _Installer:
         self._latest: BodyBatch | None = None
         self._spooled: list[_Spooled] = []
         self._has_state = False
-        self.state_bytes = 0
+        self.state_bytes, self._trailer = 0, Trailer(0)
+        self._spool_cipher = Cipher(StorageKey().log_key)
         self.applied = (0, 0)
         self.summary: StateSummary | None = None
 
@@ -110,10 +112,14 @@ class _Installer:
 
     def _spool(self, bodies: BodyBatch) -> None:
         offset = sum(self._spooled[-1][2:]) if self._spooled else 0
-        self._write(self._bodies_file, offset, bodies.data)
-        self._spooled.append(_Spooled(bodies.after, bodies.upto, offset, len(bodies.data)))
+        stored = self._spool_cipher.encrypt(b"", bodies.data)
+        self._write(self._bodies_file, offset, stored)
+        self._spooled.append(_Spooled(bodies.after, bodies.upto, offset, len(stored)))
 
     def begin_state(self, size: int) -> None:
+        self._trailer = Trailer(size)
+        if self._trailer.has_key and self._uploads.catalog.codec.is_plain:
+            raise PlainBackupError
         if self._latest is not None:
             self._spool(self._latest)
         self._latest, self._has_state, self.state_bytes = None, True, size
@@ -121,7 +127,7 @@ class _Installer:
             self._state_file.truncate(0)
 
     def write(self, offset: int, data: bytes) -> None:
-        self._write(self._state_file, offset, data)
+        self._write(self._state_file, offset, self._trailer.take_from(offset, data))
 
     def _write(self, file: IO[bytes], offset: int, data: bytes) -> None:
         with _spool_errors():
@@ -131,17 +137,18 @@ class _Installer:
                 written += os.pwrite(file.fileno(), memoryview(data)[written:], offset + written)
 
     def state_parts(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the spooled state in parts, with their offsets."""
-        for offset in range(0, self.state_bytes, OBJECT_BYTES):
+        """Yield the spooled state and its trailer in parts, with their offsets."""
+        end = self._trailer.offset
+        for offset in range(0, end, OBJECT_BYTES):
             with _spool_errors():
                 part = os.pread(self._state_file.fileno(), OBJECT_BYTES, offset)
-            yield offset, part
+            yield offset, part if offset + OBJECT_BYTES < end else part + self._trailer.data
 
     def check(self, applied: tuple[int, int]) -> None:
-        checksum, end = 0, self.state_bytes - CHECKSUM_BYTES
+        spooled = Trailer(self.state_bytes)  # this also verifies the spool file
         for offset, part in self.state_parts():
-            checksum = crc32(memoryview(part)[: max(0, end - offset)], checksum)
-        if os.pread(self._state_file.fileno(), CHECKSUM_BYTES, end) != checksum.to_bytes(CHECKSUM_BYTES, "little"):
+            spooled.take_from(offset, part)
+        if not spooled.is_valid:
             raise ValueError("the state does not match its checksum")
         try:
             with self.read_state() as state:
@@ -153,7 +160,7 @@ class _Installer:
     def read_state(self) -> Iterator[SnapshotReader]:
         """Open the spooled state. Its file has no name, so that a killed process leaves nothing behind."""
         try:
-            with read_snapshot(Path(f"/proc/self/fd/{self._state_file.fileno()}")) as state:
+            with read_snapshot(Path(f"/proc/self/fd/{self._state_file.fileno()}"), self._trailer.state_key) as state:
                 yield state
         except DamageError as error:
             raise BackupError(f"the state is damaged: {error}; run trimaran doctor") from error
@@ -162,7 +169,10 @@ class _Installer:
         """Upload the spooled entries that the state needs. Yields after each batch."""
         for after, upto, offset, size in self._spooled:
             with _spool_errors():
-                entries = decode_partial_entries(os.pread(self._bodies_file.fileno(), size, offset))
+                data = self._spool_cipher.decrypt(b"", os.pread(self._bodies_file.fileno(), size, offset))
+            if data is None:
+                raise BackupError(f"spooled bodies are damaged: check the disk of {tempfile.gettempdir()}")
+            entries = decode_partial_entries(data)
             if live := [entry for entry in entries if state.has_live_entry(entry.index, entry.index)]:
                 self._upload(after, min(upto, self.applied[0]), encode_partial_entries(live))
             yield

@@ -94,7 +94,7 @@ class Writer:
         self._feed, self._destination, self._codec = feed, destination, codec
         self._plan, self._listener, self._check_space = plan, listener, check_space
         self._token = secrets.token_hex(8)
-        self._readers = {0: ShardReader(feed)}
+        self._readers = {0: ShardReader(feed, is_plain=codec.is_plain)}
         self._catalog = Catalog(destination, codec, "")
         self._number: int | None = None
         """The number of the newest point, or None until the destination has been read."""
@@ -138,7 +138,7 @@ class Writer:
 
     def _reader(self, shard: int) -> ShardReader:
         if shard not in self._readers:
-            self._readers[shard] = ShardReader(self._feed.of_shard(shard))
+            self._readers[shard] = ShardReader(self._feed.of_shard(shard), is_plain=self._codec.is_plain)
         return self._readers[shard]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------

@@ -116,6 +116,21 @@ class Notice(msgspec.Struct, array_like=True, frozen=True):
     node: str
 
 
+class NodeKeys(msgspec.Struct, array_like=True, frozen=True):
+    """The ids of the storage keys that a node has and uses. An empty id means that there is no encryption.
+
+    configured: those in its key file, the current one first. file_error: the reason if that file is unusable.
+    stores, damaged: the key of each store and of each store that was set aside, by path in the data directory.
+    conversion_error: the reason why a store was not converted when the node started.
+    """
+
+    configured: list[str] = []
+    stores: dict[str, str] = {}
+    damaged: dict[str, str] = {}
+    file_error: str = ""
+    conversion_error: str = ""
+
+
 class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     """The results of a node's checks of its own files, published by its first gateway through the replica's reports.
 
@@ -125,6 +140,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     seal_fingerprint: bytes = b""
     trouble: str | None = None
     notices: list[Notice] = []
+    storage_keys: NodeKeys | None = None
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]
@@ -406,7 +422,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     """The requested entries as (term, payload), or None if the replica `node` cannot supply them.
 
     is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its cluster time.
-    data_shards: in shard 0, those of the applied map.
+    data_shards: in shard 0, those of the applied map. is_encrypted: whether its store is.
     """
 
     number: int
@@ -416,6 +432,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     is_current: bool = False
     clock_ms: int = 0
     data_shards: list[int] = []
+    is_encrypted: bool = False
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):

@@ -180,9 +180,9 @@ class BackupSource:
                 entries.append((entry.term, entry.payload))
                 left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
         is_current = engine.is_leader and engine.has_applied_own_term
-        clock_ms, shards = self._clock.stamp_ms(), self._data_shards()
+        clock_ms, shards, is_encrypted = self._clock.stamp_ms(), self._data_shards(), self._store.is_encrypted
         return BackupLogResponse(
-            request.number, engine.name, entries, engine.applied_index, is_current, clock_ms, shards
+            request.number, engine.name, entries, engine.applied_index, is_current, clock_ms, shards, is_encrypted
         )
 
     def _continues(self, request: BackupLogRequest) -> bool:

@@ -6,23 +6,26 @@ entry and crash again, so the damage would never be repaired. The supervisor the
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import structlog
 
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.disk import CRASH_MARKER, STATE, STORE
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.lmdb_tables import FILE
 from trimaran.storage.database.lmdb_verification import verify_file
+from trimaran.storage.database.store_directory import store_codec
 
 _log = structlog.get_logger()
 
 
-def verify_after_crash(directory: Path, known_cause: str) -> DamageError | None:
+def verify_after_crash(directory: Path, known_cause: str, keys: Sequence[StorageKey]) -> DamageError | None:
     """Return the damage that must be repaired before a replica runs on the store in `directory`, or None.
 
     The marker stays until the state passes. `known_cause` is a finding that every replica has, and passes too. Raises
-    `DamageError` if the store must not even be opened, or `StorageFailure`.
+    `DamageError` if the store must not even be opened, `StorageKeyError` or `StorageFailure`.
     """
     marker, path = directory / CRASH_MARKER, directory / STORE / STATE / FILE
     try:
@@ -30,7 +33,7 @@ def verify_after_crash(directory: Path, known_cause: str) -> DamageError | None:
             return None
         if path.exists():
             _log.warning("verifying the state after a crash", file_bytes=path.stat().st_size)
-            if (finding := verify_file(path)) is not None and str(finding) != known_cause:
+            if (finding := verify_file(path, store_codec(directory, keys))) is not None and str(finding) != known_cause:
                 return finding
         marker.unlink()
     except OSError as error:

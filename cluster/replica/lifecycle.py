@@ -16,7 +16,7 @@ store has been marked as lost. On a full disk, repairs are attempted without the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
@@ -48,6 +48,7 @@ from trimaran.cluster.replica.side_files import (
     write_members,
 )
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.disk import DAMAGED_FOLDER, remove_damaged_store, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
@@ -93,6 +94,7 @@ class Lifecycle:
         create_replica: Callable[[Membership, DiskStore, ScrubCounters, str | None], Replica],
         post: Callable[[str, Message], None],
         monotonic: Callable[[], float],
+        keys: Sequence[StorageKey] = (),
     ) -> None:
         """Open the store and build the replica on it.
 
@@ -102,7 +104,7 @@ class Lifecycle:
 
         Raises the errors of `open_store`. `DamageError` is raised only if there are no peers to repair from.
         """
-        self._name, self._directory = name, directory
+        self._name, self._directory, self._keys = name, directory, keys
         self._configured, self._persisted = membership, read_members(directory)
         if self._persisted is not None and _shard(self._persisted) != _shard(membership):
             self._persisted = None  # it is that of the parent, from before this shard was split off
@@ -137,7 +139,8 @@ class Lifecycle:
         self._close()
         try:
             # Without peers there is no repair, so a finding could only prevent the start.
-            finding = None if self._is_alone else verify_after_crash(self._directory, self._known.tolerance.state_cause)
+            known_cause = self._known.tolerance.state_cause
+            finding = None if self._is_alone else verify_after_crash(self._directory, known_cause, self._keys)
             store = self.store = self._open_store()
             store.tolerate(self._known.tolerance)
             self._mark_lost_if_needed(store)

@@ -22,7 +22,7 @@ A cluster with shards is recovered shard by shard instead, and keeps its id (`cl
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -38,8 +38,9 @@ from trimaran.cluster.replica.identity import Identity, read, store_name
 from trimaran.cluster.replica.shards.founding import is_copy
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, read_layout
 from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
-from trimaran.storage.base.disk import STORE
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.protocols import StorageFailure, Store
+from trimaran.storage.base.store_key import store_folder
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
 from trimaran.storage.operations.shards.operations import PutShardMap
@@ -176,20 +177,20 @@ class Survivor(NamedTuple):
 
 
 @contextmanager
-def survivor(data: Path) -> Iterator[Survivor]:
+def survivor(data: Path, keys: Sequence[StorageKey] = ()) -> Iterator[Survivor]:
     """Open the stores in `data`, the data directory of a stopped node.
 
     Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also if the node is running) or `StorageFailure`.
     """
     identity = read(data)
     with ExitStack() as stack:
-        shards, unusable = [_open(stack, data, identity, identity.node)], {}
+        shards, unusable = [_open(stack, data, keys, identity, identity.node)], {}
         layout = _latest_layout(data, shards[0].store, configured(identity.members, identity.cluster))
         shard_map = layout.shard_map
         for name in layout.replicas_on(identity.node):
             if (number := shard_of(name)) in shard_map.shards and name in shard_map.shards[number].replicas:
                 try:
-                    shards.append(_open_data_shard(stack, data, identity, name))
+                    shards.append(_open_data_shard(stack, data, keys, identity, name))
                 except (NotRecoverableError, StorageFailure) as error:
                     unusable[number] = f"its replica of shard {number} cannot be used ({error})"
         yield Survivor(identity, sorted(shards, key=lambda shard: shard.number), layout, unusable)
@@ -211,15 +212,16 @@ def _latest_layout(data: Path, store: Store, founders: Membership) -> Layout:
     return Layout(membership.cluster, nodes, shard_map)
 
 
-def _open(stack: ExitStack, data: Path, identity: Identity, name: str) -> SurvivorShard:
+def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Identity, name: str) -> SurvivorShard:
     directory, number = directory_of(data, name), shard_of(name)
-    if not (directory / STORE).exists():
+    if not store_folder(directory).exists():
         raise NotRecoverableError("it has no store")
     store = DiskStore(
         directory,
-        bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _HEADROOM_BYTES,
+        bytes_max=sum(path.stat().st_size for path in store_folder(directory).glob("*/*")) + _HEADROOM_BYTES,
         keeps_segment_size=True,  # the node's own size limit is unknown here, and may be small
         identity=store_name(number, name, identity.cluster),
+        keys=keys,
     )
     stack.callback(store.close)
     if store.damage is not None:
@@ -230,8 +232,10 @@ def _open(stack: ExitStack, data: Path, identity: Identity, name: str) -> Surviv
     return SurvivorShard(number, directory, store, record.cause if record is not None else None, name)
 
 
-def _open_data_shard(stack: ExitStack, data: Path, identity: Identity, name: str) -> SurvivorShard:
-    shard = _open(stack, data, identity, name)
+def _open_data_shard(
+    stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Identity, name: str
+) -> SurvivorShard:
+    shard = _open(stack, data, keys, identity, name)
     if is_copy(shard.store):
         raise NotRecoverableError("it has not learned of its split yet; start the node once, and stop it again")
     # The log of a new replica starts with that of the shard's parent, which is of no use by itself.

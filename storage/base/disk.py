@@ -17,6 +17,8 @@ STATE, LOG = "state", "log"
 """Names of the folders within `STORE`."""
 CRASH_MARKER = "crashed"
 """An empty file next to a store whose process has crashed, so that its state must be verified."""
+KEY_MARKER = "key-"
+"""Begins the name of the file in `STORE` that identifies its key (`storage.base.store_key`)."""
 DAMAGED_FOLDER = "damaged"
 """Name of the folder to which a damaged store is moved."""
 _MADV_DONTNEED = 4
@@ -107,6 +109,8 @@ def set_aside(directory: Path, keeps_log: bool = False) -> None:
             older.rename(directory / DAMAGED_FOLDER / older.name)
         elif keeps_log:
             (directory / DAMAGED_FOLDER).mkdir(mode=0o700)
+            for marker in (directory / STORE).glob(f"{KEY_MARKER}*"):
+                (directory / DAMAGED_FOLDER / marker.name).touch(0o600)
             (directory / STORE / STATE).rename(directory / DAMAGED_FOLDER / STATE)
             sync_directory(directory / STORE)
         else:

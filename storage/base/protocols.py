@@ -387,6 +387,10 @@ class Store(State, Protocol):
         """
 
     @property
+    def is_encrypted(self) -> bool:
+        """Whether the store has a storage key."""
+
+    @property
     def size_limit(self) -> int | None:
         """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
 

@@ -2,6 +2,7 @@
 
     directory/store/log/       entries with their message bodies, and local metadata (`storage.log`)
     directory/store/state/     the state (`storage.database.lmdb_state`)
+    directory/store/key-ID     present if the store is encrypted (`storage.base.store_key`)
     directory/damaged/         a damaged store that was set aside, kept until its space is needed
     directory/owner.lock       locked by the one process that uses the directory
 
@@ -19,13 +20,14 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Any, TypeVar
 
 from trimaran.storage.base.background import BackgroundTask, Pace
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest
 from trimaran.storage.base.disk import (
     LOG,
@@ -34,6 +36,7 @@ from trimaran.storage.base.disk import (
 )
 from trimaran.storage.base.private_files import ensure_private_folder
 from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure
+from trimaran.storage.base.store_key import find_key
 from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
 from trimaran.storage.database.disk_space import DiskSpace
 from trimaran.storage.database.entry_repair import LogEntryRepair
@@ -47,9 +50,9 @@ from trimaran.storage.database.migration import migrate
 from trimaran.storage.database.scrubbing import start_check, start_digest
 from trimaran.storage.database.snapshot_install import DiskSnapshotInstaller
 from trimaran.storage.database.snapshots import SnapshotFile, start_snapshot
-from trimaran.storage.database.store_directory import find_segment_bytes, open_state
+from trimaran.storage.database.store_directory import find_segment_bytes, finish_conversion, open_state
 from trimaran.storage.database.store_repair import StoreRepair
-from trimaran.storage.log.files import Folder
+from trimaran.storage.log.encrypted_files import open_folder
 from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, DiskLog
@@ -70,19 +73,25 @@ EXPORT_PACE = Pace(200 * 1024 * 1024, 0.5)
 _Reader = TypeVar("_Reader", bound="SnapshotFile | BackgroundTask[Any]")
 
 
+def segment_size(bytes_max: int, existing_bytes: int | None = None) -> int:
+    """Return the size of the log's segments for a store's size limit, or for the size of its existing segments."""
+    return min(SEGMENT_BYTES, max(existing_bytes or bytes_max // 128, SEGMENT_BYTES_MIN))
+
+
 class DiskStore:
     """Implements `Store` (`storage.base.protocols`) in a directory on a local file system.
 
     `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The
     size of a log segment follows from `bytes_max`, or with `keeps_segment_size` from the existing files.
     `identity` names the replica; a directory that was first opened with a different identity is rejected.
+    An encrypted store needs its key among `keys`. A new store is encrypted with the first of them.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
     `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
     after each checkpoint.
 
     Raises `StorageFailure`, or `UnusableError` (`DirectoryInUseError`, `NewerFormatError`, `OlderFormatError`,
-    `WrongIdentityError`), which leaves the data unchanged.
+    `StorageKeyError`, `WrongIdentityError`), which leaves the data unchanged.
     """
 
     def __init__(
@@ -93,6 +102,7 @@ class DiskStore:
         reserve_bytes: int = 0,
         keeps_segment_size: bool = False,
         identity: str = "",
+        keys: Sequence[StorageKey] = (),
         on_migration: Callable[[int, int], None] = lambda old, new: None,
         on_migration_progress: Callable[[int, int], None] = lambda done_bytes, all_bytes: None,
         on_checkpoint: Callable[[float], None] = lambda seconds: None,
@@ -104,14 +114,15 @@ class DiskStore:
         self._readers: list[SnapshotFile | BackgroundTask[Any]] = []
         self._installer: DiskSnapshotInstaller | None = None
         ensure_private_folder(directory)
+        find_key(directory, keys)  # before any file changes
         self._lock = lock_directory(directory)
         try:
-            size = (keeps_segment_size and find_segment_bytes(directory)) or bytes_max // 128
-            self._segment_bytes = min(SEGMENT_BYTES, max(size, SEGMENT_BYTES_MIN))
+            finish_conversion(directory)
+            self._segment_bytes = segment_size(bytes_max, find_segment_bytes(directory) if keeps_segment_size else None)
             migrate(
                 directory, identity, self._segment_bytes, on_migration=on_migration, on_progress=on_migration_progress
             )
-            self._open(identity, bytes_max)
+            self._open(identity, bytes_max, keys)
         except BaseException as error:
             os.close(self._lock)
             if isinstance(error, Error | OSError):
@@ -120,11 +131,14 @@ class DiskStore:
         housekeeping = Housekeeping(self._log, self._live, reserve_bytes)
         self._space = DiskSpace(directory, self._log, self._state, housekeeping, bytes_max, self._segment_bytes)
 
-    def _open(self, identity: str, bytes_max: int) -> None:
-        self._state = open_state(self._directory, identity, bytes_max)
+    def _open(self, identity: str, bytes_max: int, keys: Sequence[StorageKey]) -> None:
+        self._state = open_state(self._directory, identity, bytes_max, keys)
         checkpoint = self._state.checkpoint
         try:
-            self._log = DiskLog(Folder(self._directory / STORE / LOG), checkpoint, segment_bytes=self._segment_bytes)
+            key = find_key(self._directory, keys)
+            self.is_encrypted = key is not None
+            files = open_folder(self._directory / STORE / LOG, key)
+            self._log = DiskLog(files, checkpoint, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
             self.repair = StoreRepair(self._repair, self._guard, lambda: self._writing)

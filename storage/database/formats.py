@@ -5,7 +5,7 @@
     8, …    the same files at that level (`storage.levels`)
 
 The format follows the level, and is written in the same transaction. An older release therefore rejects a store as soon
-as the store may hold records that it would misread, and not earlier.
+as the store may hold records that it would misread, and not earlier. An encrypted store has at least format 9.
 """
 
 from __future__ import annotations

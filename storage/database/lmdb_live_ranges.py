@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.bodies import Range, live_ranges_of
-from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_state import seek
 from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_checkpoint
 from trimaran.storage.keys import ENTRIES, u64
@@ -34,14 +33,14 @@ class CheckpointLiveRanges:
         """Return the first entry at or after `index` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
-            return _entry_at(cursor) if seek(cursor, ENTRIES + u64(index)) else None
+            return self._entry_at(cursor) if seek(cursor, ENTRIES + u64(index)) else None
 
     def last(self, end: int) -> int | None:
         """Return the last entry before `end` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
             has_record = cursor.prev() if seek(cursor, ENTRIES + u64(end)) else cursor.last()
-            return _entry_at(cursor) if has_record else None
+            return self._entry_at(cursor) if has_record else None
 
     def indexes(self, first: int, end: int) -> Iterator[int]:
         """Yield the entries in `first` … `end - 1` that have live bytes."""
@@ -54,7 +53,7 @@ class CheckpointLiveRanges:
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
             seek(cursor, ENTRIES + u64(index))
-            return check_value(bytes(cursor.key()), cursor.value())
+            return self._tables.values.decode(bytes(cursor.key()), cursor.value())
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[Range]]]:
         """Yield each entry in `first` … `end - 1` that has live bytes, with its ranges, in order."""
@@ -80,7 +79,7 @@ class CheckpointLiveRanges:
         count = 0
         cursor = txn.cursor(db=self._tables.state)
         has_record = seek(cursor, ENTRIES + u64(first))
-        while has_record and _entry_at(cursor) is not None:
+        while has_record and self._entry_at(cursor) is not None:
             index, number, chunk_id = keys.read_entry_key(bytes(cursor.key()))
             if index >= end:
                 break
@@ -96,14 +95,13 @@ class CheckpointLiveRanges:
         stored = txn.get(key, None, self._tables.state)
         if stored is None:
             raise DamageError(f"chunk {chunk_id} of queue {number} is missing")
-        return records.decode_chunk(check_value(key, stored))
+        return records.decode_chunk(self._tables.values.decode(key, stored))
 
+    def _entry_at(self, cursor: Cursor) -> int | None:
+        """Return the entry index in the cursor's key, or None for another kind of record.
 
-def _entry_at(cursor: Cursor) -> int | None:
-    """Return the entry index in the cursor's key, or None for another kind of record.
-
-    The checksum is verified, because a damaged key could cause live bodies to be deleted.
-    """
-    key = bytes(cursor.key())
-    check_value(key, cursor.value())
-    return keys.read_entry_key(key)[0] if key[:1] == ENTRIES else None
+        The checksum is verified, because a damaged key could cause live bodies to be deleted.
+        """
+        key = bytes(cursor.key())
+        self._tables.values.decode(key, cursor.value())
+        return keys.read_entry_key(key)[0] if key[:1] == ENTRIES else None

@@ -17,7 +17,7 @@ from pathlib import Path
 from trimaran.storage.base.background import Pause, no_pause
 from trimaran.storage.base.disk import Resident, UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
-from trimaran.storage.database.checksums import add_checksum, check_value
+from trimaran.storage.database.checksums import PLAIN, ValueCodec
 from trimaran.storage.database.formats import format_of
 from trimaran.storage.database.lmdb_tables import (
     FILE,
@@ -91,18 +91,18 @@ def shrink(folder: Path) -> None:
 class LmdbState:
     """The state, stored in its own folder. It must not be used after an error."""
 
-    def __init__(self, folder: Path, map_bytes: int) -> None:
+    def __init__(self, folder: Path, map_bytes: int, values: ValueCodec = PLAIN) -> None:
         """Open the state. Raises `DamageError`, `UnusableError` or an LMDB error."""
         self.path = folder / FILE
         (folder / "lock.mdb").unlink(missing_ok=True)  # the reader table of a process that has exited
         try:
-            self.tables = open_tables(folder, map_bytes, shared=True)
+            self.tables = open_tables(folder, map_bytes, shared=True, values=values)
         except NoMemoryError as error:
             raise UnusableError(
                 f"this process cannot map {map_bytes} bytes of address space (twice --store-bytes-max): lower "
                 "that setting (TRIMARAN_STORE_BYTES_MAX) or raise `ulimit -v`. The data is intact"
             ) from error
-        self._state = self.tables.state
+        self._state, self._encode, self._decode = self.tables.state, values.encode, values.decode
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         try:
@@ -142,7 +142,7 @@ class LmdbState:
         if not 0 < len(key) <= KEY_BYTES_MAX:
             return None
         stored = self._txn.get(key, None, self._state)
-        return None if stored is None else check_value(key, stored)
+        return None if stored is None else self._decode(key, stored)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`."""
@@ -151,7 +151,7 @@ class LmdbState:
             self.changes += key not in self._hot
             self._hot[key] = value
             return
-        self._txn.put(key, add_checksum(key, value), db=self._state)
+        self._txn.put(key, self._encode(key, value), db=self._state)
         self.changes += 1
 
     def delete(self, key: bytes) -> None:
@@ -159,13 +159,13 @@ class LmdbState:
         if 0 < len(key) <= KEY_BYTES_MAX:
             self._hot.pop(key, None)
             if not self._txn.delete(key, db=self._state):
-                _check_absence(self._txn.cursor(db=self._state), key)
+                self._check_absence(self._txn.cursor(db=self._state), key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
         """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
         cursor = self._cursor(prefix)
-        return _record(cursor, prefix) if seek(cursor, prefix + start) else None
+        return self._record(cursor, prefix) if seek(cursor, prefix + start) else None
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
         """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
@@ -174,26 +174,43 @@ class LmdbState:
         is_found = (bytes(cursor.key()) == target or cursor.prev()) if seek(cursor, target) else cursor.last()
         if is_found and bytes(cursor.key()) > target:
             raise _out_of_order(target)
-        return _record(cursor, prefix) if is_found else None
+        return self._record(cursor, prefix) if is_found else None
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
         iterating.
         """
         cursor = self._cursor(prefix)
-        record = _record(cursor, prefix) if seek(cursor, prefix + start) else None
+        record = self._record(cursor, prefix) if seek(cursor, prefix + start) else None
         while record is not None:
             yield record
-            record = _record(cursor, prefix) if cursor.next() else None
+            record = self._record(cursor, prefix) if cursor.next() else None
 
     def _cursor(self, prefix: bytes) -> Cursor:
         if self._hot and (not prefix or prefix[0] in HOT):
             self._write_hot()
         return self._txn.cursor(db=self._state)
 
+    def _record(self, cursor: Cursor, prefix: bytes) -> tuple[bytes, bytes] | None:
+        view, stored = cursor.item()
+        key = bytes(view)
+        return (key, self._decode(key, stored)) if key.startswith(prefix) else None
+
+    def _check_absence(self, cursor: Cursor, key: bytes) -> None:
+        """Verify the records on both sides of a key that was not found. Raises `DamageError`.
+
+        A damaged key misleads some searches and not others. A timer that is found but not deleted would run forever.
+        """
+        if has_next := seek(cursor, key):
+            self._record(cursor, b"")
+        if cursor.prev() if has_next else cursor.last():
+            self._record(cursor, b"")
+            if bytes(cursor.key()) >= key:
+                raise _out_of_order(key)
+
     def _write_hot(self) -> None:
         for key, value in self._hot.items():
-            self._txn.put(key, add_checksum(key, value), db=self._state)
+            self._txn.put(key, self._encode(key, value), db=self._state)
         self._hot.clear()
 
     def write_checkpoint(self, checkpoint: Checkpoint) -> None:
@@ -228,25 +245,6 @@ class LmdbState:
         """Discard changes since the last checkpoint and close the files. All background readers must have finished."""
         self._txn.abort()
         self.tables.env.close()
-
-
-def _record(cursor: Cursor, prefix: bytes) -> tuple[bytes, bytes] | None:
-    view, stored = cursor.item()
-    key = bytes(view)
-    return (key, check_value(key, stored)) if key.startswith(prefix) else None
-
-
-def _check_absence(cursor: Cursor, key: bytes) -> None:
-    """Verify the records on both sides of a key that was not found. Raises `DamageError`.
-
-    A damaged key misleads some searches and not others. A timer that can be found but not deleted would run forever.
-    """
-    if has_next := seek(cursor, key):
-        _record(cursor, b"")
-    if cursor.prev() if has_next else cursor.last():
-        _record(cursor, b"")
-        if bytes(cursor.key()) >= key:
-            raise _out_of_order(key)
 
 
 def _out_of_order(key: bytes) -> DamageError:

@@ -1,9 +1,10 @@
 """The two databases of the LMDB environment. This is the only module that imports `lmdb`.
 
     state   key → stored value: the queue state
-    meta    name → stored value: the store's format, identity and checkpoint
+    meta    name → stored value: the store's format, identity, checkpoint and key id
 
-Checksums (`storage.database.checksums`) are verified whenever a value is read.
+Checksums (`storage.database.checksums`) are verified whenever a value is read. `meta` is never encrypted, or an older
+release would take an encrypted store for a damaged one before it has seen the format.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ import lmdb
 import msgspec
 
 from trimaran.storage.base.protocols import DamageError, StorageFailure
-from trimaran.storage.database.checksums import add_checksum, check_value
+from trimaran.storage.database.checksums import PLAIN, ValueCodec, add_checksum, check_value
+from trimaran.storage.database.formats import format_of
 from trimaran.storage.database.lmdb_pages import is_truncated
+from trimaran.storage.levels import ENCRYPTION_LEVEL
 from trimaran.storage.log.recovery import Checkpoint
 
 FILE = "data.mdb"
@@ -26,6 +29,7 @@ INCOMING = "incoming-"
 FORMAT_META = b"format"
 IDENTITY_META = b"identity"
 CHECKPOINT_META = b"saved"
+KEY_ID_META = b"key"
 
 Error, NoMemoryError = lmdb.Error, lmdb.MemoryError
 _DAMAGE = (
@@ -41,22 +45,24 @@ _decode_checkpoint = msgspec.msgpack.Decoder(Checkpoint).decode
 
 
 class Tables(NamedTuple):
-    """An open environment and its databases."""
+    """An open environment and its databases. `values` encodes the values of `state`."""
 
     env: lmdb.Environment
     meta: lmdb._Database
     state: lmdb._Database
+    values: ValueCodec
 
 
-def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
-    """Open an environment: a directory with a reader table if `shared`, otherwise an existing file for one thread.
+def open_tables(path: Path, map_bytes: int, *, shared: bool, values: ValueCodec = PLAIN) -> Tables:
+    """Open an environment: a directory with a reader table if `shared`, otherwise a file for one thread.
 
     Raises `DamageError` if the file ends before its last page in use. Reading there, even just for the names of the
     tables, would kill the process with SIGBUS.
     """
     page = os.sysconf("SC_PAGE_SIZE")
     # Create new files in format 0.9, which `lmdb_pages` can read. For an existing file the engine is detected.
-    engine: dict[str, Any] = {} if (path / FILE if shared else path).exists() else {"lib_version": 0}
+    file = path / FILE if shared else path
+    engine: dict[str, Any] = {} if file.exists() and file.stat().st_size else {"lib_version": 0}
     env = lmdb.Environment(
         str(path),
         map_size=-(-map_bytes // page) * page,
@@ -72,8 +78,8 @@ def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
         **engine,
     )
     try:
-        _check_length(path / FILE if shared else path, env)
-        return Tables(env, env.open_db(b"meta"), env.open_db(b"state"))
+        _check_length(file, env)
+        return Tables(env, env.open_db(b"meta"), env.open_db(b"state"), values)
     except BaseException:
         env.close()
         raise
@@ -117,7 +123,10 @@ def get_format(txn: Transaction, tables: Tables) -> int:
 
 
 def put_format(txn: Transaction, tables: Tables, number: int) -> None:
-    """Record the store format."""
+    """Record the store format, and the id of the key if the state is encrypted."""
+    if tables.values.key_id:
+        number = max(number, format_of(ENCRYPTION_LEVEL))
+        put_meta(txn, tables, KEY_ID_META, tables.values.key_id.encode())
     put_meta(txn, tables, FORMAT_META, number.to_bytes(4, "little"))
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.database.checksums import check_value
+from trimaran.storage.database.checksums import PLAIN, ValueCodec
 from trimaran.storage.database.lmdb_pages import BRANCH, EMPTY, HEADER, LEAF, NODE, OVERFLOW, BrokenPagesError, Pages
 
 _META = struct.Struct("<40x 48s 48s QQ")  # the free list, the tree of named trees, last page, transaction id
@@ -34,7 +34,7 @@ class _Tree(NamedTuple):
     root: int
 
 
-def verify_file(path: Path) -> DamageError | None:
+def verify_file(path: Path, values: ValueCodec = PLAIN) -> DamageError | None:
     """Return the finding for the first record that fails its checksum, or None.
 
     Raises `DamageError` if the structure is damaged, so that LMDB must not open the file. Raises `OSError`.
@@ -47,7 +47,7 @@ def verify_file(path: Path) -> DamageError | None:
         page_bytes = _START.unpack(start)[-1]
         _require(page_bytes in _PAGE_SIZES, 0, "has a wrong page size")
         with closing(Pages(path, page_bytes)) as pages:
-            return _Verifier(pages, page_bytes).run()
+            return _Verifier(pages, page_bytes).run(values)
     except (BrokenPagesError, struct.error) as error:
         raise DamageError(f"the structure of {path} is damaged: {error}") from error
 
@@ -71,14 +71,15 @@ class _Verifier:
         self._free_beyond_file = 0
         self._is_claimed = bytearray(pages.file_bytes // page_bytes)
 
-    def run(self) -> DamageError | None:
+    def run(self, values: ValueCodec) -> DamageError | None:
         finding = None
         for name, tree in self._records(self._named_trees, node_flags=(_NAMED_TREE,)):
             if name not in (b"meta", b"state"):
                 raise BrokenPagesError(f"it has the unknown table {name!r}")
+            decode = values.decode if name == b"state" else PLAIN.decode
             for key, stored in self._records(tree):
                 try:
-                    check_value(key, memoryview(stored))
+                    decode(key, memoryview(stored))
                 except DamageError as error:
                     finding = finding or error
         for _, value in self._records(self._free_list, is_free_list=True):

@@ -335,6 +335,11 @@ class MemoryStore:
         return self._bytes_max - self._used_bytes
 
     @property
+    def is_encrypted(self) -> bool:
+        """See `Store.is_encrypted`."""
+        return False
+
+    @property
     def size_limit(self) -> int | None:
         """See `Store.size_limit`."""
         return self._bytes_max

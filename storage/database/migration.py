@@ -18,6 +18,7 @@ from __future__ import annotations
 import shutil
 import struct
 from collections.abc import Callable
+from itertools import starmap
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,7 +34,7 @@ from trimaran.storage.base.disk import (
     sync_directory,
 )
 from trimaran.storage.base.private_files import ensure_private_folder
-from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.base.protocols import DamageError, LogEntry
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.formats import OlderFormatError, format_of
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
@@ -52,12 +53,12 @@ from trimaran.storage.database.lmdb_tables import (
 from trimaran.storage.database.migration_records import convert
 from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, read_u64, u32, u64
 from trimaran.storage.levels import UPGRADES_LEVEL
-from trimaran.storage.log.compacted_file import CompactedFileWriter, compacted_name
+from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.log.files import Folder
-from trimaran.storage.log.format import COMPACTED_ROW_BYTES, RANGE_BYTES, Fingerprint, entry_crc
-from trimaran.storage.log.log import DiskLog
+from trimaran.storage.log.format import ByteRange, Fingerprint, entry_crc
 from trimaran.storage.log.preallocation import is_disk_full
-from trimaran.storage.log.recovery import NO_CHECKPOINT, Checkpoint
+from trimaran.storage.log.rebuild import LogBuilder, live_bytes
+from trimaran.storage.log.recovery import NO_CHECKPOINT
 from trimaran.storage.records import Migration, decode_dedup, encode
 
 MIGRATING = "migrating"
@@ -68,8 +69,7 @@ MIGRATED_LEVEL = UPGRADES_LEVEL
 _CHANGES_MAX = 50_000
 """Maximum number of records per transaction, which holds them in memory."""
 
-_FRAME_BYTES = 4 << 20
-"""Journal bytes written per frame."""
+_MAP_MARGIN_BYTES = 4 << 20
 
 _UNRELEASED_FORMAT = 1
 """The only other format with this layout. It was never released, and is not migrated."""
@@ -154,6 +154,16 @@ class _OldStore(NamedTuple):
             raise DamageError(f"journal entry {index} does not match its checksum")
         return fingerprint, payload
 
+    def partial_entry(self, index: int, ranges: list[ByteRange]) -> PartialEntry:
+        """Return ranges of a verified entry. Raises `DamageError`."""
+        fingerprint, payload = self.entry(index)
+        return PartialEntry(index, fingerprint, [(at, bytes(payload[at : at + size])) for at, size in ranges])
+
+    def log_entry(self, index: int) -> LogEntry:
+        """Return a copy of a verified entry. Raises `DamageError`."""
+        fingerprint, payload = self.entry(index)
+        return LogEntry(index, fingerprint.term, bytes(payload))
+
     def all_metadata(self) -> dict[str, bytes]:
         """Return the local metadata."""
         names = [bytes(name) for name, _ in self.txn.cursor(db=self.tables.meta)]
@@ -185,7 +195,7 @@ class _Migration:
 
     def run(self, identity: str, on_migration: Callable[[int, int], None]) -> None:
         """Check the old store and build the new one."""
-        tables = open_tables(self._path, self._path.stat().st_size + _FRAME_BYTES, shared=False)
+        tables = open_tables(self._path, self._path.stat().st_size + _MAP_MARGIN_BYTES, shared=False)
         try:
             journal = tables.env.open_db(b"journal")
             with tables.env.begin(buffers=True) as txn:
@@ -208,15 +218,12 @@ class _Migration:
             put_meta(state.transaction, state.tables, IDENTITY_META, identity.encode())
             self._convert(old, state)
             before = old.applied[0]
-            live, files = CheckpointLiveRanges(state.tables), Folder(self._building / LOG)
-            self._all_bytes = sum(
-                COMPACTED_ROW_BYTES + sum(RANGE_BYTES + size for _, size in ranges)
-                for _, ranges in live.ranges(0, before + 1)
-            ) + sum(old.unchecked_entry(index)[0].size for index in range(before + 1, old.last_index + 1))
+            live, tail = CheckpointLiveRanges(state.tables), range(before + 1, old.last_index + 1)
+            self._all_bytes = live_bytes(live, before) + sum(old.unchecked_entry(index)[0].size for index in tail)
             self._check_space(self._all_bytes + self._all_bytes // 8 + 2 * self._segment_bytes)
-            self._copy_live_bodies(old, live, files, before)
-            log = self._copy_log_tail(old, files, before)
-            state.write_checkpoint(Checkpoint(*old.applied, log.frame, log.all_metadata))
+            builder = LogBuilder(Folder(self._building / LOG), self._segment_bytes, old.applied, self._copied)
+            builder.write_bodies(starmap(old.partial_entry, live.ranges(0, before + 1)))
+            state.write_checkpoint(builder.write_tail(map(old.log_entry, tail), old.all_metadata(), before))
         finally:
             state.close()
         sync_directory(self._building / STATE)
@@ -243,47 +250,6 @@ class _Migration:
         state.put(MIGRATION_KEY, encode(Migration(old.applied[0], dedup_until_ms)))
         state.put(LEVEL_KEY, u32(MIGRATED_LEVEL))
         state.write_checkpoint(NO_CHECKPOINT)
-
-    def _copy_live_bodies(self, old: _OldStore, live: CheckpointLiveRanges, files: Folder, last: int) -> None:
-        """Copy the live parts of the entries up to `last`, which replication no longer needs, to compacted files."""
-        writer, number, first, written_bytes = None, 0, 1, 0
-        for index, ranges in live.ranges(0, last + 1):
-            if writer is None:
-                number += 1
-                writer = CompactedFileWriter(files.create(compacted_name(number), self._segment_bytes), number)
-            fingerprint, payload = old.entry(index)
-            fragments = [(offset, bytes(payload[offset : offset + size])) for offset, size in ranges]
-            size = writer.add(index, fingerprint, fragments)
-            self._copied(size)
-            written_bytes += size
-            if written_bytes >= self._segment_bytes:
-                writer.finish([(first, index + 1)])
-                writer, first, written_bytes = None, index + 1, 0
-        if writer is not None:
-            writer.finish([(first, last + 1)])
-        files.sync_names()
-
-    def _copy_log_tail(self, old: _OldStore, files: Folder, before: int) -> DiskLog:
-        """Write the entries after `before` and the local metadata to a new log."""
-        log = DiskLog(files, Checkpoint(*old.applied), segment_bytes=self._segment_bytes)
-        for name, value in old.all_metadata().items():
-            log.set_metadata(name, value)
-        waiting_bytes = 0
-        for index in range(before + 1, old.last_index + 1):
-            fingerprint, payload = old.entry(index)
-            log.append(index, fingerprint.term, bytes(payload))
-            waiting_bytes += len(payload)
-            if waiting_bytes >= _FRAME_BYTES:
-                self._write(log, old.applied[0], waiting_bytes)
-                waiting_bytes = 0
-        self._write(log, old.applied[0], waiting_bytes)
-        log.close()
-        return log
-
-    def _write(self, log: DiskLog, applied_index: int, size: int) -> None:
-        log.write(applied_index)
-        log.sync()
-        self._copied(size)
 
     def _copied(self, size: int) -> None:
         """Count copied bytes, and report progress after each GiB."""

@@ -8,7 +8,6 @@ from contextlib import suppress
 from trimaran.storage.base.background import BackgroundTask, Pace, Pause, in_steps
 from trimaran.storage.base.digests import Span, SpanDigest, digest_span
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_checkpoint
 from trimaran.storage.log.file_index import LogFile
@@ -40,7 +39,7 @@ def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[b
     if cursor.set_range(start) if start else cursor.first():
         for view, stored in cursor:
             key = bytes(view)
-            yield key, check_value(key, stored)
+            yield key, tables.values.decode(key, stored)
 
 
 def start_check(log: DiskLog, live: CheckpointLiveRanges, pace: Pace) -> BackgroundTask[SpanDigest]:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import os
 import tempfile
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
-from isal.isal_zlib import crc32
 from msgspec.structs import replace
 
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause, in_steps
-from trimaran.storage.base.disk import UnusableError, sync_directory
+from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotError, StorageFailure
 from trimaran.storage.database import formats
-from trimaran.storage.database.checksums import check_value
+from trimaran.storage.database.checksums import codec_for
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import LmdbState, trimming
 from trimaran.storage.database.lmdb_tables import (
@@ -31,7 +31,8 @@ from trimaran.storage.database.lmdb_tables import (
     put_checkpoint,
     put_meta,
 )
-from trimaran.storage.database.snapshots import CHECKSUM_BYTES, READ_BYTES, classify_error
+from trimaran.storage.database.snapshots import READ_BYTES, Trailer, classify_error
+from trimaran.storage.database.state_copy import copy_bytes, copy_state
 from trimaran.storage.keys import ENTRIES, read_entry_key
 from trimaran.storage.log.file_index import FileIndex
 from trimaran.storage.log.format import decode_fingerprint
@@ -67,12 +68,12 @@ class DiskSnapshotInstaller:
         """`available_bytes` returns the space left in the store. `fail` stops the store."""
         self._log, self._state, self._available_bytes, self._fail = log, state, available_bytes, fail
         self._folder = state.path.parent
-        self._size = self._offset = self._checksum = 0
-        self._tail = b""
+        self._size = self._offset = 0
+        self._trailer = Trailer(0)
         self._applied = (0, 0)
         self._file_index = FileIndex()
         self._descriptor = -1
-        self._path = Path()
+        self._path, self._replacing = Path(), threading.Lock()
         self._checks: list[BackgroundTask[None]] = []
         """The task that verifies the snapshot, preceded by those of earlier snapshots that have not exited yet."""
         self._is_checking = False
@@ -153,29 +154,27 @@ class DiskSnapshotInstaller:
 
         self._descriptor, path = self._run(create)
         self._path, self._size = Path(path), size
-        self._offset, self._checksum, self._tail = 0, 0, b""
+        self._offset, self._trailer = 0, Trailer(size)
 
     def write(self, offset: int, data: bytes) -> None:
         """Append the next chunk of the snapshot."""
         if offset != self._offset or offset + len(data) > self._size or self._descriptor < 0:
             raise ValueError("the snapshot chunk is out of order or too long")
-        end = offset + len(data)
+        stored = self._trailer.take_from(offset, data)
+        end = offset + len(stored)
         while self._offset < end:
-            self._offset += self._run(lambda: os.pwrite(self._descriptor, data[self._offset - end :], self._offset))
-        body = self._tail + data
-        self._tail = body[-CHECKSUM_BYTES:]
-        self._checksum = crc32(body[:-CHECKSUM_BYTES], self._checksum)
+            self._offset += self._run(lambda: os.pwrite(self._descriptor, stored[self._offset - end :], self._offset))
+        self._offset = offset + len(data)
 
     def check(self, applied: tuple[int, int]) -> None:
         """Start verifying the snapshot, and that all the bodies it needs are present."""
-        if self._descriptor < 0 or self._offset != self._size or self._checksum != int.from_bytes(self._tail, "little"):
+        if self._descriptor < 0 or self._offset != self._size or not self._trailer.is_valid:
             raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
             raise ValueError("the snapshot is too old for the received bodies, which omit messages that it needs")
         self._check_age(applied[0])
         if not (self._log.contains_entry(*applied) or applied[0] <= self.bodies_upto):
             raise ValueError(f"bodies are missing after entry {self.bodies_upto}")
-        self._run(lambda: os.ftruncate(self._descriptor, self._size - CHECKSUM_BYTES))
         self._applied, self._is_checking = applied, False
         self._run_import(self._log.body_import.finish)
 
@@ -204,8 +203,9 @@ class DiskSnapshotInstaller:
     def _check(self, pause: Pause) -> None:
         """Read the whole snapshot. Raises `ValueError` if it is damaged, incompatible or not the announced one."""
         path, applied, file_index = self._path, self._applied, self._file_index
+        values = codec_for(self._trailer.state_key)
         try:
-            snapshot = open_tables(path, 2 * max(self._size, READ_BYTES), shared=False)
+            snapshot = open_tables(path, 2 * max(self._size, READ_BYTES), shared=False, values=values)
         except (Error, DamageError) as error:
             raise ValueError(f"the snapshot cannot be opened: {error}") from error
         try:
@@ -218,18 +218,36 @@ class DiskSnapshotInstaller:
                     )
                 step = in_steps(trimming(path, pause))
                 for view, stored in txn.cursor(db=snapshot.state):
-                    check_value(bytes(view), stored)
+                    values.decode(bytes(view), stored)
                     step(len(stored))
                 if not self.allows_missing_bodies:
                     _check_bodies(txn, snapshot, file_index, step)
             if self.allows_missing_bodies:
                 self.missing_entries = frozenset(_incomplete_entries(snapshot, file_index, applied[0], step))
+            if values.key_id != self._state.tables.values.key_id:
+                self._convert(snapshot, path, pause)
             with path.open("rb") as file:
                 os.fsync(file.fileno())  # may be gigabytes, so leave little for `finish` to sync
         except (Error, DamageError, UnusableError) as error:
             raise ValueError(f"the snapshot is damaged or incompatible: {error}") from error
         finally:
             snapshot.env.close()
+
+    def _convert(self, snapshot: Tables, path: Path, pause: Pause) -> None:
+        """Replace the snapshot's file with one that has this store's key. Raises `SnapshotError` on a full disk."""
+        copy = path.with_suffix(".converted")
+        try:
+            with snapshot.env.begin(buffers=True) as txn:
+                if (available := free_bytes(self._folder)) < (size := copy_bytes(txn, snapshot)):
+                    raise SnapshotError(f"not enough space to convert a snapshot of {size} bytes: {available} are free")
+                copy_state(txn, snapshot, copy, self._state.tables.values, trimming(path, pause))
+            with self._replacing:
+                if path.exists():  # otherwise it has been abandoned
+                    copy.replace(path)
+        except Error as error:
+            raise classify_error("the snapshot could not be converted", error) from error
+        finally:
+            copy.unlink(missing_ok=True)
 
     def finish(self) -> None:
         """Replace the store's state with the verified snapshot."""
@@ -239,7 +257,7 @@ class DiskSnapshotInstaller:
         if not log.contains_entry(*self._applied):
             checkpoint = replace(checkpoint, snapshot=log.reset_after(*self._applied), before_first=self._applied)
         try:
-            snapshot = open_tables(self._path, 2 * max(self._size, READ_BYTES), shared=False)
+            snapshot = open_tables(self._path, 2 * max(self._path.stat().st_size, READ_BYTES), shared=False)
             try:
                 with snapshot.env.begin(write=True, buffers=True) as txn:
                     put_checkpoint(txn, snapshot, checkpoint)
@@ -248,7 +266,8 @@ class DiskSnapshotInstaller:
                     )
             finally:
                 snapshot.env.close()
-            os.fsync(self._descriptor)
+            with self._path.open("rb") as file:
+                os.fsync(file.fileno())
             os.replace(self._path, local.path)
             sync_directory(self._folder)
         except (OSError, Error) as error:
@@ -264,7 +283,8 @@ class DiskSnapshotInstaller:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
-            self._path.unlink(missing_ok=True)
+            with self._replacing:
+                self._path.unlink(missing_ok=True)
 
     def forget(self) -> None:
         """Discard both the snapshot and the bodies."""
@@ -309,6 +329,6 @@ def _check_bodies(txn: Transaction, snapshot: Tables, file_index: FileIndex, ste
         while entry is not None and entry[0] < index:
             entry = next(local_entries, None)
             step(0)
-        if entry != (index, decode_fingerprint(check_value(key, cursor.value()))):
+        if entry != (index, decode_fingerprint(snapshot.values.decode(key, cursor.value()))):
             raise MissingBodiesError(f"the snapshot needs the bodies of entry {index}, which were not received")
         has_record = cursor.next()

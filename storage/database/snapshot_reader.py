@@ -11,7 +11,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.background import in_steps
 from trimaran.storage.base.digests import WHOLE, digest_span
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.database.checksums import check_value
+from trimaran.storage.database.checksums import codec_for
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import trimming
 from trimaran.storage.database.lmdb_tables import Error, Tables, open_tables
@@ -70,7 +70,7 @@ class SnapshotReader:
             nonlocal clock_ms, level, queues, messages, has_data_shards
             for view, stored in txn.cursor(db=self._tables.state):
                 key = bytes(view)
-                value = check_value(key, stored)
+                value = self._tables.values.decode(key, stored)
                 if key[:1] == _QUEUES:
                     queue = records.decode_queue(value)
                     queues += 1
@@ -89,10 +89,10 @@ class SnapshotReader:
 
 
 @contextmanager
-def read_snapshot(path: Path) -> Iterator[SnapshotReader]:
+def read_snapshot(path: Path, state_key: bytes) -> Iterator[SnapshotReader]:
     """Open a snapshot whose checksum has been verified. It and the reader's methods raise `DamageError`."""
     try:
-        tables = open_tables(path, 2 * max(path.stat().st_size, READ_BYTES), shared=False)
+        tables = open_tables(path, 2 * max(path.stat().st_size, READ_BYTES), shared=False, values=codec_for(state_key))
         try:
             yield SnapshotReader(path, tables)
         finally:

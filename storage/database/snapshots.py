@@ -1,8 +1,11 @@
 """Snapshots of the state: files that are created in the background and sent in chunks.
 
-    snapshot = data.mdb | its crc32, u32 little-endian
+    snapshot = data.mdb | the state key, if the values are encrypted | crc32, u32 little-endian
 
-The checksum covers the whole file. The receiver (`snapshot_install`) verifies it before LMDB sees any of the data.
+The checksum covers everything. The receiver (`snapshot_install`) verifies it before LMDB sees any of the data.
+
+The part after data.mdb is the *trailer*, which both sides keep only in memory. Snapshots travel in TLS, to processes
+that get the messages anyway. With the key in it, replicas and backups need not have each other's storage keys.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from pathlib import Path
 from isal.isal_zlib import crc32
 
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
+from trimaran.storage.base.cipher import KEY_BYTES
 from trimaran.storage.base.disk import free_bytes
 from trimaran.storage.base.protocols import SnapshotError, StorageFailure
 from trimaran.storage.database.lmdb_tables import (
@@ -27,6 +31,37 @@ from trimaran.storage.database.lmdb_tables import (
 _EXHAUSTED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE)
 READ_BYTES = 1024 * 1024
 CHECKSUM_BYTES = 4
+_PAGE_BYTES_MIN = 4096
+
+
+class Trailer:
+    """Separates the trailer of a snapshot of `size` bytes from the part that may be written to a file."""
+
+    def __init__(self, size: int) -> None:
+        self.has_key = size % _PAGE_BYTES_MIN == KEY_BYTES + CHECKSUM_BYTES  # data.mdb consists of whole pages
+        self.offset = size - CHECKSUM_BYTES - self.has_key * KEY_BYTES
+        self.data = b""
+        self._checksum = 0
+
+    def take_from(self, offset: int, chunk: bytes) -> bytes:
+        """Return the next chunk of the snapshot without its part of the trailer."""
+        end = max(0, self.offset - offset)
+        self._checksum, self.data = crc32(chunk[:end], self._checksum), self.data + chunk[end:]
+        return chunk[:end]
+
+    @property
+    def state_key(self) -> bytes:
+        """The key of the snapshot's values. It is empty if they are not encrypted."""
+        return self.data[:-CHECKSUM_BYTES]
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether all chunks match the checksum."""
+        return self.data == _encode_trailer(self._checksum, self.state_key)
+
+
+def _encode_trailer(file_checksum: int, state_key: bytes) -> bytes:
+    return state_key + crc32(state_key, file_checksum).to_bytes(CHECKSUM_BYTES, "little")
 
 
 def classify_error(subject: str, error: BaseException) -> SnapshotError | StorageFailure:
@@ -55,23 +90,26 @@ def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> Snaps
         finally:
             txn.abort()
 
-    return SnapshotFile(directory, (checkpoint.index, checkpoint.term), fill)
+    return SnapshotFile(directory, (checkpoint.index, checkpoint.term), fill, tables.values.state_key)
 
 
 class SnapshotFile:
     """Implements `storage.base.protocols.Snapshot` as an unnamed file, which disappears when the process exits."""
 
-    def __init__(self, directory: Path, applied: tuple[int, int], fill: Callable[[int], None]) -> None:
+    def __init__(
+        self, directory: Path, applied: tuple[int, int], fill: Callable[[int], None], state_key: bytes
+    ) -> None:
         """Start creating the snapshot. `fill` is called in a thread to write it to a descriptor."""
         self._directory = directory
         self._applied = applied
-        self._fill = fill
+        self._fill, self._state_key = fill, state_key
+        self._file_bytes, self._trailer = 0, b""
         self._descriptor = -1
         self._is_closed = False
         self._work = BackgroundTask("store-snapshot", self._create, UNTHROTTLED)
 
     def _create(self, pause: Pause) -> int:
-        """Write the snapshot and its checksum, and return the size in bytes."""
+        """Write the file, and return the snapshot's size in bytes."""
         try:
             with tempfile.TemporaryFile(dir=self._directory, buffering=0) as file:
                 self._fill(file.fileno())
@@ -80,9 +118,9 @@ class SnapshotFile:
                     checksum = crc32(data, checksum)
                     offset += len(data)
                     pause(len(data))
-                os.pwrite(file.fileno(), checksum.to_bytes(CHECKSUM_BYTES, "little"), offset)
+                self._file_bytes, self._trailer = offset, _encode_trailer(checksum, self._state_key)
                 self._descriptor = os.dup(file.fileno())
-                return offset + CHECKSUM_BYTES
+                return offset + len(self._trailer)
         finally:
             if self._is_closed:
                 self._close_file()
@@ -120,8 +158,9 @@ class SnapshotFile:
 
     def read(self, offset: int, size: int) -> bytes:
         """Read up to `size` bytes, starting at `offset`."""
+        start = offset - self._file_bytes
         try:
-            return os.pread(self._descriptor, size, offset)
+            return os.pread(self._descriptor, size, offset) + self._trailer[max(0, start) : max(0, start + size)]
         except OSError as error:
             raise StorageFailure(f"the snapshot could not be read: {error}") from error
 

@@ -22,7 +22,7 @@ from trimaran.storage.log.compacted_file import (
     open_compacted,
 )
 from trimaran.storage.log.files import File, Files
-from trimaran.storage.log.format import COMPACTED_ROW_BYTES, PAGE_BYTES, IndexRange
+from trimaran.storage.log.format import COMPACTED_ROW_BYTES, IndexRange
 from trimaran.storage.log.preallocation import SPARE_SUFFIX, is_disk_full
 
 QUEUED_BATCHES_MAX = 4
@@ -35,7 +35,7 @@ def write_compacted(
     """Synchronously write a few entries to a new compacted file. Returns None if the disk is full."""
     name, file = f"{number:08}.{SPARE_SUFFIX}", None
     try:
-        file = files.create(name, PAGE_BYTES)
+        file = files.create(name, files.page_bytes)
         writer = CompactedFileWriter(file, number)
         for entry in entries:
             writer.add(entry.index, entry.fingerprint, entry.fragments)

@@ -17,7 +17,6 @@ from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import File, Files, read, read_whole
 from trimaran.storage.log.format import (
     COMPACTED_ROW_BYTES,
-    PAGE_BYTES,
     RANGE_BYTES,
     ByteRange,
     CompactedRow,
@@ -119,7 +118,7 @@ class CompactedFile:
         """Verify the whole file on disk, and return the fingerprints of damaged entries by index. Raises
         `DamageError`.
         """
-        return check_compacted(read_whole(self._files, self.name), self.number, pause)
+        return check_compacted(read_whole(self._files, self.name), self.number, self._files.page_bytes, pause)
 
     def _find_fragment(self, index: int, offset: int, size: int) -> tuple[Fingerprint, int, int, int, int]:
         """Find the fragment that contains a range. Returns (entry fingerprint, position, offset, size, checksum)."""
@@ -185,28 +184,28 @@ class CompactedFileWriter:
 
     def finish(self, coverage: list[IndexRange], min_snapshot_index: int = 0) -> int:
         """Write the rows, coverage and footer, sync, and return the file's size. The caller then renames the file."""
-        record = encode_record(Coverage(coverage, min_snapshot_index), self._number, 0)
+        page_bytes = self._file.page_bytes
+        record = encode_record(Coverage(coverage, min_snapshot_index), self._number, 0, page_bytes)
         self._file.pwritev([self._rows, record], self._position)
-        footer_position = round_up_to_page(self._position + len(self._rows) + len(record))
+        footer_position = round_up_to_page(self._position + len(self._rows) + len(record), page_bytes)
         footer = Footer(self._number, self._position, len(self._rows) // COMPACTED_ROW_BYTES)
-        self._file.pwritev([encode_record(footer, self._number, 0)], footer_position)
-        self._file.truncate(footer_position + PAGE_BYTES)
+        self._file.pwritev([encode_record(footer, self._number, 0, page_bytes)], footer_position)
+        self._file.truncate(footer_position + page_bytes)
         self._file.sync()
-        return footer_position + PAGE_BYTES
+        return footer_position + page_bytes
 
 
 def open_compacted(files: Files, number: int, size: int, kind: str = COMPACTED_SUFFIX) -> CompactedFile:
     """Open compacted file `number`. Raises `DamageError` if its footer or coverage is damaged."""
     name = compacted_name(number, kind)
-    return CompactedFile(
-        files, name, size, *_read_trailer(lambda size, position: read(files, name, size, position), size, number)
-    )
+    trailer = _read_trailer(lambda size, position: read(files, name, size, position), size, number, files.page_bytes)
+    return CompactedFile(files, name, size, *trailer)
 
 
-def check_compacted(data: memoryview, number: int, pause: Pause = no_pause) -> dict[int, Fingerprint]:
+def check_compacted(data: memoryview, number: int, page_bytes: int, pause: Pause = no_pause) -> dict[int, Fingerprint]:
     """Return the fingerprints of damaged entries by index. Raises `DamageError` if they cannot be identified."""
     step = in_steps(pause)
-    footer, _ = _read_trailer(lambda size, position: data[position : position + size], len(data), number)
+    footer, _ = _read_trailer(lambda size, position: data[position : position + size], len(data), number, page_bytes)
     found: dict[int, Fingerprint] = {}
     for position in range(
         footer.rows_position, footer.rows_position + footer.count * COMPACTED_ROW_BYTES, COMPACTED_ROW_BYTES
@@ -225,9 +224,11 @@ def check_compacted(data: memoryview, number: int, pause: Pause = no_pause) -> d
     return found
 
 
-def _read_trailer(pread: Callable[[int, int], bytes | memoryview], size: int, number: int) -> tuple[Footer, Coverage]:
+def _read_trailer(
+    pread: Callable[[int, int], bytes | memoryview], size: int, number: int, page_bytes: int
+) -> tuple[Footer, Coverage]:
     """Read the footer and the coverage of a compacted file."""
-    footer = decode_record(Footer, pread(PAGE_BYTES, size - PAGE_BYTES), number, 0)
+    footer = decode_record(Footer, pread(page_bytes, size - page_bytes), number, 0)
     if footer is not None:
         coverage_position = footer.rows_position + footer.count * COMPACTED_ROW_BYTES
         coverage = decode_record(Coverage, pread(size - coverage_position, coverage_position), number, 0)

@@ -126,7 +126,7 @@ class Compaction:
     def _verify(self, coverage: list[tuple[IndexRange, LogFile]], pause: Pause) -> None:
         """Read the output back. The inputs were verified, so a failure is no reason to repair the store."""
         try:
-            damaged = check_compacted(self._files.read_disk(self.spare), self._number, pause)
+            damaged = check_compacted(self._files.read_disk(self.spare), self._number, self._files.page_bytes, pause)
         except DamageError as error:
             raise CompactionError(f"a newly compacted file fails verification: {error}", self.pinned) from error
         if damaged:

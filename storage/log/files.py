@@ -34,11 +34,20 @@ _BUFFERS_MAX = 1_000
 class File(Protocol):
     """An open file. It closes when its last reference is dropped, so removing it does not disturb a reader."""
 
+    page_bytes: int
+    """See `Files.page_bytes`."""
+
     def pread(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes at `position`, possibly from the page cache."""
 
     def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], position: int) -> None:
-        """Write the buffers consecutively at `position`. They are durable after `sync`."""
+        """Write the buffers consecutively at `position`. They are durable after `sync`.
+
+        The rest of their last page may be overwritten too.
+        """
+
+    def write_zeros(self, size: int, position: int) -> None:
+        """Overwrite whole pages with zeros."""
 
     def truncate(self, size: int) -> None:
         """Truncate the file to `size` bytes."""
@@ -52,6 +61,9 @@ class File(Protocol):
 
 class Files(Protocol):
     """A folder that only the log uses."""
+
+    page_bytes: int
+    """The size of the contents of one page on disk."""
 
     def sizes(self) -> dict[str, int]:
         """Return the size of each file, by name."""
@@ -73,6 +85,11 @@ class Files(Protocol):
 
     def sync_names(self) -> None:
         """Make the folder's entries durable."""
+
+
+def disk_bytes(files: Files, size: int) -> int:
+    """Return the disk space of files whose contents have `size` bytes."""
+    return size * PAGE_BYTES // files.page_bytes
 
 
 def read(files: Files, name: str, size: int, position: int, *entries: int) -> bytes:
@@ -98,6 +115,7 @@ class FolderFile:
     """Implements `File`."""
 
     __slots__ = ("_descriptor",)
+    page_bytes = PAGE_BYTES
 
     def __init__(self, path: Path, flags: int) -> None:
         self._descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
@@ -124,6 +142,10 @@ class FolderFile:
             while written < len(rest):
                 written += os.pwrite(self._descriptor, rest[written:], position + written)
 
+    def write_zeros(self, size: int, position: int) -> None:
+        """Overwrite whole pages with zeros."""
+        self.pwritev([bytes(size)], position)
+
     def truncate(self, size: int) -> None:
         """Truncate the file to `size` bytes."""
         os.ftruncate(self._descriptor, size)
@@ -139,6 +161,8 @@ class FolderFile:
 
 class Folder:
     """Implements `Files` in a folder of a local file system."""
+
+    page_bytes = PAGE_BYTES
 
     def __init__(self, path: Path) -> None:
         self._path = path

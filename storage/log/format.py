@@ -32,10 +32,16 @@ import msgspec
 from isal.isal_zlib import crc32
 
 PAGE_BYTES: Final = 4096
-"""The smallest unit that can be written without endangering its neighbours if power fails during the write."""
+"""The smallest unit that can be written without endangering its neighbours if power fails during the write.
 
-FIRST_FRAME_POSITION: Final = 2 * PAGE_BYTES
-"""Position of the first frame, after the two copies of the header."""
+An encrypted page holds fewer bytes, so the layout follows `Files.page_bytes`.
+"""
+
+HEADER_PAGES: Final = 2
+"""The first frame follows this many copies of the header."""
+
+UNREADABLE: Final = b"unreadable page "
+"""Repeated, this replaces the contents of an encrypted page that fails authentication."""
 
 METADATA_BYTES_MAX: Final = 3_000
 """Maximum total size of the local metadata, so that a header fits in one page."""
@@ -132,9 +138,9 @@ class CompactedRow(NamedTuple):
     fragments: int
 
 
-def round_up_to_page(size: int) -> int:
+def round_up_to_page(size: int, page_bytes: int) -> int:
     """Round `size` up to a whole number of pages."""
-    return -size % PAGE_BYTES + size
+    return -size % page_bytes + size
 
 
 def entry_crc(index: int, term: int, payload: bytes | memoryview) -> int:
@@ -164,11 +170,13 @@ def _salted(salt: int, position: int) -> int:
 # --- records: headers, footers and coverage ---------------------------------------------------------------------------
 
 
-def encode_record(record: SegmentHeader | Footer | Coverage, salt: int, position: int) -> bytes:
+def encode_record(
+    record: SegmentHeader | Footer | Coverage, salt: int, position: int, page_bytes: int = PAGE_BYTES
+) -> bytes:
     """Encode a record, padded to whole pages."""
     data = msgspec.msgpack.encode(record)
     sized = _RECORD.pack(len(data), crc32(data, _salted(salt, position))) + data
-    return sized.ljust(round_up_to_page(len(sized)), b"\0")
+    return sized.ljust(round_up_to_page(len(sized), page_bytes), b"\0")
 
 
 def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, position: int) -> _T | None:
@@ -185,13 +193,14 @@ def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, position:
 # --- frames -----------------------------------------------------------------------------------------------------------
 
 
-def frame_bytes(fingerprints: list[Fingerprint], metadata: bytes) -> int:
+def frame_bytes(fingerprints: list[Fingerprint], metadata: bytes, page_bytes: int) -> int:
     """Return the size of a frame on disk."""
     return round_up_to_page(
         _FRAME.size
         + len(fingerprints) * _FRAME_ROW.size
         + len(metadata)
-        + sum([fingerprint.size for fingerprint in fingerprints])
+        + sum([fingerprint.size for fingerprint in fingerprints]),
+        page_bytes,
     )
 
 
@@ -204,20 +213,24 @@ def encode_frame(
     return _CRC.pack(crc32(covered, _salted(salt, position))) + covered, position + _CRC.size + len(covered)
 
 
-def padding(end: int) -> bytes:
+def padding(end: int, page_bytes: int) -> bytes:
     """Return the zeros that fill the space from `end` to the next page."""
-    return _ZEROS[: -end % PAGE_BYTES]
+    return _ZEROS[: -end % page_bytes]
 
 
 def resembles_frame(data: memoryview, position: int, number: int, first: int) -> bool:
-    """Whether a frame with this number or first index was started at `position`. Either field may be damaged."""
+    """Whether a frame with this number or first index may have been started at `position`.
+
+    Either field may be damaged. In an encrypted page, any damage hides both.
+    """
     if len(data) < position + _FRAME.size:
         return False
     *_, found_number, found_first, _ = _FRAME.unpack_from(data, position)
-    return bool(found_number == number or found_first == first)
+    is_unreadable = bytes(data[position : position + len(UNREADABLE)]) == UNREADABLE
+    return bool(is_unreadable or found_number == number or found_first == first)
 
 
-def decode_frame(data: memoryview, salt: int, position: int) -> Frame | None:
+def decode_frame(data: memoryview, salt: int, position: int, page_bytes: int) -> Frame | None:
     """Decode the frame at `position`, or return None if it is absent or damaged. Payloads are not verified."""
     if len(data) < position + _FRAME.size:
         return None
@@ -237,7 +250,7 @@ def decode_frame(data: memoryview, salt: int, position: int) -> Frame | None:
         if metadata_bytes
         else {}
     )
-    end = round_up_to_page(payloads_position + sum(fingerprint.size for fingerprint in fingerprints))
+    end = round_up_to_page(payloads_position + sum(fingerprint.size for fingerprint in fingerprints), page_bytes)
     return Frame(number, first, commit, metadata, fingerprints, payloads_position, end)
 
 

@@ -32,17 +32,17 @@ from trimaran.storage.log.body_export import BodyExport, PartialEntry
 from trimaran.storage.log.body_import import BodyImport, write_compacted
 from trimaran.storage.log.compaction import Compaction
 from trimaran.storage.log.file_index import FileIndex, LogFile
-from trimaran.storage.log.files import Files
+from trimaran.storage.log.files import Files, disk_bytes
 from trimaran.storage.log.format import (
-    FIRST_FRAME_POSITION,
+    HEADER_PAGES,
     METADATA_BYTES_MAX,
+    PAGE_BYTES,
     ByteRange,
     Fingerprint,
     Fragment,
     IndexRange,
     SegmentHeader,
     entry_crc,
-    round_up_to_page,
 )
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.preallocation import SparePool, is_disk_full
@@ -95,7 +95,7 @@ class DiskLog:
     ) -> None:
         """Open and recover the log in `files`, given the state's last checkpoint. Raises `StorageFailure`."""
         self._files = files
-        self._segment_bytes = segment_bytes = round_up_to_page(segment_bytes)
+        self._segment_bytes = segment_bytes = -(-segment_bytes // PAGE_BYTES) * files.page_bytes
         self._salt = salt
         self._failure: BaseException | None = None
         try:
@@ -309,7 +309,7 @@ class DiskLog:
             or segment.end != self._next_index
             or not segment.has_space_for(self._fingerprints, metadata)
         ):
-            segment = self._begin_segment(LogSegment.needed_bytes(self._fingerprints, metadata))
+            segment = self._begin_segment(LogSegment.needed_bytes(self._fingerprints, metadata, self._files.page_bytes))
         self._is_synced = False
         self.frame += 1
         segment.append(self.frame, commit_index, self._fingerprints, self._payloads, metadata)
@@ -338,7 +338,8 @@ class DiskLog:
         LogSegment.begin(self._files.open(name), header)
         self._files.rename(name, segment_name(number))
         self._files.sync_names()
-        self._segment = LogSegment(self._files, header, size, header.first, bytearray(), FIRST_FRAME_POSITION)
+        position = HEADER_PAGES * self._files.page_bytes
+        self._segment = LogSegment(self._files, header, size, header.first, bytearray(), position)
         self._file_index.add_segment(self._segment)
         self._needs_new_segment = False
         return self._segment
@@ -348,7 +349,8 @@ class DiskLog:
     @property
     def used_bytes(self) -> int:
         """Total size of all files, including preallocated ones."""
-        return self.spares.used_bytes + sum(file.size for file in (*self._file_index.files, *self.body_import.imported))
+        size = sum(file.size for file in (*self._file_index.files, *self.body_import.imported))
+        return self.spares.used_bytes + disk_bytes(self._files, size)
 
     @property
     def files(self) -> list[LogFile]:

@@ -13,12 +13,12 @@ from collections.abc import Iterable
 from itertools import count
 
 from trimaran.storage.base.background import Pause
-from trimaran.storage.log.files import Files
+from trimaran.storage.log.files import Files, disk_bytes
 from trimaran.storage.log.format import round_up_to_page
 
 SPARE_SUFFIX = "spare"
 
-_ZEROS = bytes(1 << 20)
+_PAGES_PER_WRITE = 256
 
 
 def is_disk_full(error: OSError) -> bool:
@@ -55,12 +55,13 @@ class SparePool:
     @property
     def used_bytes(self) -> int:
         """Total size of the spares and of the files awaiting removal."""
-        return min(len(self._names), self._wanted) * self._size + self.surplus_bytes
+        return disk_bytes(self._files, min(len(self._names), self._wanted) * self._size) + self.surplus_bytes
 
     @property
     def surplus_bytes(self) -> int:
         """Total size of the files that `fill` will remove."""
-        return max(0, -self.missing) * self._size + sum(size for _, size in tuple(self._wrong_size))
+        size = max(0, -self.missing) * self._size + sum(size for _, size in tuple(self._wrong_size))
+        return disk_bytes(self._files, size)
 
     def take(self, size: int, *, leave: int) -> tuple[str, int]:
         """Return the name and size of a file of at least `size` bytes, for the caller to write, sync and rename.
@@ -71,7 +72,7 @@ class SparePool:
         """
         if size <= self._size and len(self._names) > leave:
             return self._take(), self._size
-        size = max(round_up_to_page(size), self._size)
+        size = max(round_up_to_page(size, self._files.page_bytes), self._size)
         name = self._new_name()
         try:
             self._files.create(name, size)
@@ -137,11 +138,11 @@ class SparePool:
             self._written += 1
 
     def _write(self, name: str, pause: Pause) -> None:
-        file = self._files.open(name)
-        for position in range(0, self._size, len(_ZEROS)):
-            file.pwritev([_ZEROS[: self._size - position]], position)
+        file, size = self._files.open(name), _PAGES_PER_WRITE * self._files.page_bytes
+        for position in range(0, self._size, size):
+            file.write_zeros(min(size, self._size - position), position)
             file.sync()
-            pause(len(_ZEROS))
+            pause(size)
 
     def _new_name(self) -> str:
         return f"{next(self._numbers):08}.{SPARE_SUFFIX}"

@@ -180,7 +180,7 @@ def _open_segments(
         segment = open_completed(files, header, sizes[name]) if segments else None
         if segment is None:
             files.open(name).sync()  # trust data in the page cache only once it is durable
-            scanned = scan(files.read_disk(name), header, durable)
+            scanned = scan(files.read_disk(name), header, durable, files.page_bytes)
             found.was_torn |= scanned.is_torn and not segments
             if not scanned.frames and durable < header.frame:
                 found.unused.append((name, sizes[name]))  # without a frame, nothing in it was acknowledged

@@ -16,8 +16,7 @@ from trimaran.storage.base.background import Pause, in_steps, no_pause
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import File, Files, read, read_whole
 from trimaran.storage.log.format import (
-    FIRST_FRAME_POSITION,
-    PAGE_BYTES,
+    HEADER_PAGES,
     ROW_BYTES,
     ByteRange,
     Fingerprint,
@@ -46,7 +45,6 @@ non-zero checksum.
 ALL_FRAMES = 1 << 63
 """Greater than the number of any frame."""
 
-HEADER_POSITIONS = (0, PAGE_BYTES)
 
 LATEST_ROWS = 256
 """Number of recent entries whose rows are cached. They are about to be applied, and their messages received."""
@@ -77,7 +75,7 @@ class LogSegment:
         """Live bytes when compaction last measured the file. The true number can only decrease."""
         self.measured_by = 0
         """Number of the compaction that measured it, or 0."""
-        self._files = files
+        self._files, self._page_bytes = files, files.page_bytes
         self._rows = rows
         self._position = position
         self._latest: dict[int, tuple[Fingerprint, int]] = {}
@@ -88,18 +86,20 @@ class LogSegment:
     def begin(file: File, header: SegmentHeader) -> None:
         """Write both copies of the header to a file that is about to become a segment, and sync."""
         file.evict()  # The old contents are cached in large folios, and each small frame would dirty a whole one.
-        file.pwritev([encode_record(header, 0, position) for position in HEADER_POSITIONS], 0)
+        page_bytes = file.page_bytes
+        file.pwritev([encode_record(header, 0, page * page_bytes, page_bytes) for page in range(HEADER_PAGES)], 0)
         file.sync()
 
     @staticmethod
-    def needed_bytes(fingerprints: list[Fingerprint], metadata: bytes) -> int:
+    def needed_bytes(fingerprints: list[Fingerprint], metadata: bytes, page_bytes: int) -> int:
         """Return the size of a segment that holds only this frame."""
-        return FIRST_FRAME_POSITION + frame_bytes(fingerprints, metadata) + _trailer_bytes(len(fingerprints))
+        trailer = _trailer_bytes(len(fingerprints), page_bytes)
+        return HEADER_PAGES * page_bytes + frame_bytes(fingerprints, metadata, page_bytes) + trailer
 
     def has_space_for(self, fingerprints: list[Fingerprint], metadata: bytes) -> bool:
         """Whether one more frame fits, leaving space for the rows and the footer."""
-        trailer = _trailer_bytes(self.end - self.first + len(fingerprints))
-        return self._position + frame_bytes(fingerprints, metadata) + trailer <= self.size
+        trailer = _trailer_bytes(self.end - self.first + len(fingerprints), self._page_bytes)
+        return self._position + frame_bytes(fingerprints, metadata, self._page_bytes) + trailer <= self.size
 
     def append(
         self, number: int, commit: int, fingerprints: list[Fingerprint], payloads: list[bytes], metadata: bytes
@@ -116,8 +116,8 @@ class LogSegment:
             self._latest.pop(self.end - LATEST_ROWS, None)
             self.end += 1
             position += fingerprint.size
-        self._files.open(self.name).pwritev([before, *payloads, padding(position)], begun)
-        self._position = round_up_to_page(position)
+        self._files.open(self.name).pwritev([before, *payloads, padding(position, self._page_bytes)], begun)
+        self._position = round_up_to_page(position, self._page_bytes)
 
     def sync(self) -> None:
         """Make all frames durable."""
@@ -127,11 +127,9 @@ class LogSegment:
         """Write the rows and the footer, and sync. Nothing can be appended afterwards."""
         assert self._rows is not None, "the segment is already completed"
         file, number = self._files.open(self.name), self.header.number
-        footer_position = self.size - PAGE_BYTES
+        footer = Footer(number, self._position, self.end - self.first)
         file.pwritev([self._rows], self._position)
-        file.pwritev(
-            [encode_record(Footer(number, self._position, self.end - self.first), self.header.salt, 0)], footer_position
-        )
+        file.pwritev([encode_record(footer, self.header.salt, 0, self._page_bytes)], self.size - self._page_bytes)
         file.sync()
         self._rows, self._latest = None, {}
 
@@ -166,7 +164,8 @@ class LogSegment:
 
     def check(self, pause: Pause = no_pause) -> dict[int, Fingerprint]:
         """Verify all frames on disk, and return the fingerprints of damaged entries by index."""
-        scanned = scan(read_whole(self._files, self.name, self._position), self.header, ALL_FRAMES, pause)
+        data = read_whole(self._files, self.name, self._position)
+        scanned = scan(data, self.header, ALL_FRAMES, self._page_bytes, pause)
         return scanned.damaged | dict.fromkeys(range(scanned.end, self.end), UNKNOWN)
 
     def _row(self, index: int) -> tuple[Fingerprint, int]:
@@ -184,24 +183,24 @@ class LogSegment:
             row = bytes(rows[position : position + ROW_BYTES])
         found = decode_row(self.header.salt, index, row)
         if found is None and rows is None:  # rebuild the rows from the frames
-            self._rows = scan(read_whole(self._files, self.name), self.header, ALL_FRAMES).rows
+            self._rows = scan(read_whole(self._files, self.name), self.header, ALL_FRAMES, self._page_bytes).rows
             return self._row(index)
         if found is None or found[0] == UNKNOWN:
             raise DamageError(f"the frame that held log entry {index} is damaged", [index])
         return found
 
 
-def _trailer_bytes(entries: int) -> int:
+def _trailer_bytes(entries: int, page_bytes: int) -> int:
     """Return the size of the rows and the footer."""
-    return round_up_to_page(entries * ROW_BYTES) + PAGE_BYTES
+    return round_up_to_page(entries * ROW_BYTES, page_bytes) + page_bytes
 
 
 def read_header(files: Files, number: int) -> SegmentHeader | None:
     """Read a segment's header, or return None if both copies are damaged."""
     name = segment_name(number)
-    for position in HEADER_POSITIONS:
+    for position in range(0, HEADER_PAGES * files.page_bytes, files.page_bytes):
         with suppress(DamageError):
-            header = decode_record(SegmentHeader, read(files, name, PAGE_BYTES, position), 0, position)
+            header = decode_record(SegmentHeader, read(files, name, files.page_bytes, position), 0, position)
             if header is not None and header.number == number:
                 return header
     return None
@@ -211,7 +210,7 @@ def open_completed(files: Files, header: SegmentHeader, size: int) -> LogSegment
     """Open a completed segment, or return None if it has no valid footer."""
     with suppress(DamageError):
         footer = decode_record(
-            Footer, read(files, segment_name(header.number), PAGE_BYTES, size - PAGE_BYTES), header.salt, 0
+            Footer, read(files, segment_name(header.number), files.page_bytes, size - files.page_bytes), header.salt, 0
         )
         if footer is not None and footer.number == header.number:
             return LogSegment(files, header, size, header.first + footer.count, None, footer.rows_position)
@@ -240,14 +239,14 @@ class Scan(NamedTuple):
     """Whether the remains of another frame follow the last valid one."""
 
 
-def scan(data: memoryview, header: SegmentHeader, durable: int, pause: Pause = no_pause) -> Scan:
+def scan(data: memoryview, header: SegmentHeader, durable: int, page_bytes: int, pause: Pause = no_pause) -> Scan:
     """Find the frames in a segment's bytes. Frames up to number `durable` are known to have been durable.
 
     A frame is written only after the previous one is durable. An invalid frame with nothing after it is therefore
     *torn*: its sync never returned. If anything follows it, it was durable and the disk has damaged it since.
     """
     step = in_steps(pause)
-    frames = _frames(data, header, step)
+    frames = _frames(data, header, page_bytes, step)
     if frames:
         durable = max(durable, frames[-1].number - 1)
         if frames[-1].number > durable and _damaged(data, frames[-1]):
@@ -270,22 +269,22 @@ def scan(data: memoryview, header: SegmentHeader, durable: int, pause: Pause = n
         damaged |= _damaged(data, frame)
         step(frame.end - frame.payloads_position)
         number = frame.number + 1
-    position = frames[-1].end if frames else FIRST_FRAME_POSITION
+    position = frames[-1].end if frames else HEADER_PAGES * page_bytes
     is_truncated = number <= durable or (bool(frames) and frames[-1].first > end)
     return Scan(
         frames, rows, end, position, damaged, missing_frame, is_truncated, resembles_frame(data, position, number, end)
     )
 
 
-def _frames(data: memoryview, header: SegmentHeader, step: Pause) -> list[Frame]:
+def _frames(data: memoryview, header: SegmentHeader, page_bytes: int, step: Pause) -> list[Frame]:
     """Return all valid frames, skipping any invalid pages between them."""
     found: list[Frame] = []
-    position, number, index = FIRST_FRAME_POSITION, header.frame, header.first
+    position, number, index = HEADER_PAGES * page_bytes, header.frame, header.first
     while position < len(data):
         step(0)
-        frame = decode_frame(data, header.salt, position)
+        frame = decode_frame(data, header.salt, position, page_bytes)
         if frame is None or frame.number < number or frame.first < index:
-            position += PAGE_BYTES
+            position += page_bytes
             continue
         found.append(frame)
         position, number, index = frame.end, frame.number + 1, frame.first + len(frame.fingerprints)

@@ -10,6 +10,8 @@ import errno
 from collections.abc import Sequence
 from random import Random
 
+from trimaran.storage.log.format import PAGE_BYTES
+
 SECTOR_BYTES = 512
 Buffers = Sequence[bytes | bytearray | memoryview]
 
@@ -20,6 +22,8 @@ class CrashError(BaseException):
 
 class MemoryFile:
     """Implements `storage.log.files.File`."""
+
+    page_bytes = PAGE_BYTES
 
     def __init__(self, files: MemoryFiles, size: int) -> None:
         self._files = files
@@ -42,6 +46,9 @@ class MemoryFile:
         self.cached[place:end] = data
         self.dirty.update(range(place // SECTOR_BYTES, -(-end // SECTOR_BYTES)))
         self._files.step("write")
+
+    def write_zeros(self, size: int, place: int) -> None:
+        self.pwritev([bytes(size)], place)
 
     def evict(self) -> None:
         """Count the call. It changes no contents."""
@@ -80,6 +87,8 @@ class MemoryFile:
 
 class MemoryFiles:
     """Implements `storage.log.files.Files`."""
+
+    page_bytes = PAGE_BYTES
 
     def __init__(self, random: Random, *, bytes_max: int = 1 << 40) -> None:
         self.random = random

@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
 
 from trimaran.storage import records
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.protocols import BackgroundRead, BodyReader, LogEntry, Snapshot, SnapshotInstaller, Store
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
@@ -23,7 +24,7 @@ from trimaran.storage.records import BlockSlice, Chunk, Segment
 _Store = TypeVar("_Store", bound=Store)
 _Work = TypeVar("_Work", Snapshot, BackgroundRead, BodyReader)
 
-KINDS = ("memory", "disk")
+KINDS = ("memory", "disk", "encrypted")
 CHUNK_BYTES = 10_000
 
 
@@ -50,7 +51,8 @@ class Place:
         self.store: Store = memory(bytes_max=bytes_max) if kind == "memory" else self._open()
 
     def _open(self) -> DiskStore:
-        store = DiskStore(self.directory, bytes_max=self.bytes_max)
+        keys = [StorageKey(bytes(32))] if self.kind == "encrypted" else []
+        store = DiskStore(self.directory, bytes_max=self.bytes_max, keys=keys)
         if self._lags:
             store._checkpoint_policy = LaggingCheckpointPolicy()
         return store

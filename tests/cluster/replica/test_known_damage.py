@@ -421,7 +421,7 @@ def test_compaction_that_fails_everywhere_is_reported_and_is_no_damage(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(compaction, "check_compacted", lambda data, number, pause: {1: UNKNOWN})
+        patch.setattr(compaction, "check_compacted", lambda data, number, page_bytes, pause: {1: UNKNOWN})
         by_compaction(cluster)
         cluster.run_until(lambda: len(findings(cluster)) == len(cluster.names), 600.0)
         assert (set(damages(cluster).values()), receive(cluster)) == ({(0, 0)}, BODIES)

@@ -12,6 +12,7 @@ import pytest
 from tests.storage.harness import finished, quick_directory, tick, transfer_snapshot
 from trimaran.storage import keys, records
 from trimaran.storage.base.background import UNTHROTTLED, no_pause
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block
 from trimaran.storage.bodies import NEAR_BYTES
@@ -51,13 +52,15 @@ BATCHES: dict[str, tuple[list[Message], list[int]]] = {
 class Batches:
     """Stores in one directory, and the messages that each must hold. Entry 1 is the batch."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self._directory, self._stack = directory, stack
+    def __init__(self, directory: Path, stack: ExitStack, storage_keys: list[StorageKey]) -> None:
+        self._directory, self._stack, self._keys = directory, stack, storage_keys
         self.messages: list[Message] = []
         self.staying: list[int] = []
 
     def open(self, name: str) -> DiskStore:
-        return self._stack.enter_context(closing(DiskStore(self._directory / name, bytes_max=192 << 20)))
+        return self._stack.enter_context(
+            closing(DiskStore(self._directory / name, bytes_max=192 << 20, keys=self._keys))
+        )
 
     def send(self, name: str, messages: list[Message], staying: list[int]) -> DiskStore:
         """Return a store whose only live entry is in a closed segment."""
@@ -95,12 +98,12 @@ class Batches:
             assert (bytes(found.body), bytes(found.properties)) == self.messages[position]
 
 
-@pytest.fixture
-def batches(monkeypatch: pytest.MonkeyPatch) -> Iterator[Batches]:
+@pytest.fixture(params=[[], [StorageKey()]], ids=["plain", "encrypted"])
+def batches(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Batches]:
     monkeypatch.setattr(Housekeeping, "step", lambda self, available_bytes: None)
     monkeypatch.setattr(Compaction, "_choose", lambda self, step: list(self._sources))
     with quick_directory() as directory, ExitStack() as stack:
-        yield Batches(Path(directory), stack)
+        yield Batches(Path(directory), stack, request.param)
 
 
 def compact(store: DiskStore) -> None:

@@ -113,7 +113,7 @@ def test_compaction_skips_a_file_whose_copy_fails_verification_and_reclaims_the_
 ) -> None:
     store, failing, failures = backlog.store, 2 * ENTRIES_IN_A_FILE, list[int]()
 
-    def check(data: memoryview, number: int, pause: Pause) -> dict[int, object]:
+    def check(data: memoryview, number: int, page_bytes: int, pause: Pause) -> dict[int, object]:
         if store.fingerprint(failing) not in bytes(data):
             return {}
         failures.append(number)

@@ -28,6 +28,7 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.formats import OlderFormatError
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, u32, u64
+from trimaran.storage.log import rebuild
 from trimaran.storage.log.format import entry_crc
 from trimaran.storage.lookup import read_messages
 
@@ -154,7 +155,7 @@ def test_migration_is_atomic_under_a_crash_at_any_line(monkeypatch: pytest.Monke
     moments: dict[int, dict[Path, bytes]] = {}
 
     def record_files(frame: FrameType, event: str, _: object) -> Any:
-        if frame.f_code.co_filename != migration.__file__:
+        if frame.f_code.co_filename not in (migration.__file__, rebuild.__file__):
             return None
         files = {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*.*")}
         moments.setdefault(hash(tuple(sorted(files.items()))), files)

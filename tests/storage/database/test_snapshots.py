@@ -331,7 +331,7 @@ def test_closing_the_store_waits_for_its_snapshot(tmp_path: Path) -> None:
 def test_snapshot_creation_reports_a_full_disk(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
     with tick(store):
         pass
-    monkeypatch.setattr(os, "pwrite", raise_disk_full)
+    monkeypatch.setattr(snapshots.tempfile, "TemporaryFile", lambda **_: open("/dev/full", "wb"))  # noqa: SIM115
     snapshot = store.start_snapshot()
     snapshot.join()
     with pytest.raises(SnapshotError, match="No space left"):

@@ -10,13 +10,13 @@ import msgspec
 
 from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log import scenarios
-from tests.storage.log.replica import Replica, State
+from tests.storage.log.replica import FIRST_FRAME_POSITION, Replica, State
 from trimaran.storage.base.background import Pause
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.log import body_import, file_index, recovery, segment
 from trimaran.storage.log.compacted_file import CompactedFileWriter
 from trimaran.storage.log.file_index import LogFile
-from trimaran.storage.log.format import FIRST_FRAME_POSITION, Frame, IndexRange, SegmentHeader, decode_frame
+from trimaran.storage.log.format import Frame, IndexRange, SegmentHeader, decode_frame
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.preallocation import SparePool
@@ -74,21 +74,23 @@ def _checkpoint_before_sync(replica: Replica) -> None:
     replica.log.sync()
 
 
-def _frames_up_to_the_first_bad_one(data: memoryview, head: SegmentHeader, step: Pause) -> list[Frame]:
-    found = _frames(data, head, step)
+def _frames_up_to_the_first_bad_one(data: memoryview, head: SegmentHeader, page_bytes: int, step: Pause) -> list[Frame]:
+    found = _frames(data, head, page_bytes, step)
     places = [FIRST_FRAME_POSITION, *(frame.end for frame in found)]
     for position, frame in enumerate(found):
-        if decode_frame(data, head.salt, places[position]) != frame:
+        if decode_frame(data, head.salt, places[position], page_bytes) != frame:
             return found[:position]
     return found
 
 
-def _frames_up_to_the_first_bad_payload(data: memoryview, head: SegmentHeader, step: Pause) -> list[Frame]:
-    return list(takewhile(lambda frame: not segment._damaged(data, frame), _frames(data, head, step)))
+def _frames_up_to_the_first_bad_payload(
+    data: memoryview, head: SegmentHeader, page_bytes: int, step: Pause
+) -> list[Frame]:
+    return list(takewhile(lambda frame: not segment._damaged(data, frame), _frames(data, head, page_bytes, step)))
 
 
-def _scan_without_gaps(data: memoryview, head: SegmentHeader, durable: int) -> Scan:
-    return segment.scan(data, head, durable)._replace(missing_frame=0, is_truncated=False)
+def _scan_without_gaps(data: memoryview, head: SegmentHeader, durable: int, page_bytes: int) -> Scan:
+    return segment.scan(data, head, durable, page_bytes)._replace(missing_frame=0, is_truncated=False)
 
 
 def _index_without_a_snapshot(

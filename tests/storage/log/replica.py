@@ -16,14 +16,17 @@ from msgspec.structs import replace
 
 from tests.simulation.files import MemoryFiles
 from trimaran.storage.base.background import no_pause
+from trimaran.storage.base.cipher import Cipher
 from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.log.compaction import Compaction
+from trimaran.storage.log.encrypted_files import EncryptedFiles
 from trimaran.storage.log.files import Files
-from trimaran.storage.log.format import fingerprint_of
+from trimaran.storage.log.format import HEADER_PAGES, PAGE_BYTES, fingerprint_of
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.recovery import Checkpoint
 
 SEGMENT_BYTES = 96 * 1024
+FIRST_FRAME_POSITION = HEADER_PAGES * PAGE_BYTES
 
 Needed = dict[int, list[tuple[int, int]]]
 
@@ -57,6 +60,8 @@ class State:
 class Replica:
     """One replica, across any number of restarts."""
 
+    cipher: Cipher | None = None
+
     def __init__(self, seed: int, folder: Files | None = None) -> None:
         self.random = Random(seed)
         self.files = MemoryFiles(self.random)
@@ -77,7 +82,7 @@ class Replica:
 
     def open(self) -> DiskLog:
         return DiskLog(
-            self.folder,
+            self.folder if self.cipher is None else EncryptedFiles(self.folder, self.cipher),
             self.checkpoint,
             segment_bytes=SEGMENT_BYTES,
             spares=4,

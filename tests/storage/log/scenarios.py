@@ -10,9 +10,9 @@ from random import Random
 import pytest
 
 from tests.simulation.files import CrashError, MemoryFiles
-from tests.storage.log.replica import Replica
+from tests.storage.log.replica import FIRST_FRAME_POSITION, Replica
 from trimaran.storage.base.protocols import DamageError, StorageFailure
-from trimaran.storage.log.format import FIRST_FRAME_POSITION, PAGE_BYTES, Fingerprint, encode_frame, entry_crc
+from trimaran.storage.log.format import PAGE_BYTES, Fingerprint, encode_frame, entry_crc
 from trimaran.storage.log.preallocation import SparePool
 from trimaran.storage.log.segment import UNKNOWN
 

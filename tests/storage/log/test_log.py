@@ -8,12 +8,11 @@ from unittest.mock import patch
 import pytest
 
 from tests.simulation.files import MemoryFiles
-from tests.storage.log.replica import State
+from tests.storage.log.replica import FIRST_FRAME_POSITION, State
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, LogEntry, StorageFailure
 from trimaran.storage.log import compacted_file
 from trimaran.storage.log.files import read
-from trimaran.storage.log.format import FIRST_FRAME_POSITION
 from trimaran.storage.log.log import DiskLog
 
 SEGMENT_BYTES = 256 * 1024

@@ -19,11 +19,18 @@ from tests.storage.log.scenarios import (
     reuse,
     snapshots,
 )
+from trimaran.storage.base.cipher import Cipher
 
 SEEDS_MAX = 100
 SHORT_RUN_SEED, SHORT_RUN_TICKS = 5, 13
 
 
+@pytest.fixture(params=["plain", "encrypted"])
+def either_storage(request, monkeypatch):
+    monkeypatch.setattr(Replica, "cipher", Cipher(bytes(32)) if request.param == "encrypted" else None)
+
+
+@pytest.mark.usefixtures("either_storage")
 @pytest.mark.parametrize(
     ("scenario", "seeds"),
     [
@@ -43,6 +50,7 @@ def test_synced_data_is_recovered(scenario: Callable[[int], None], seeds: int) -
         scenario(seed)
 
 
+@pytest.mark.usefixtures("either_storage")
 @pytest.mark.parametrize("power", [True, False])
 def test_recovery_after_a_crash_at_every_step(power: bool) -> None:
     """One short run that includes truncation, released and recycled files, and compaction."""
@@ -71,6 +79,8 @@ def test_broken_variant_is_detected(variant: Variant, monkeypatch: pytest.Monkey
     for seed in range(variant.seed, variant.seed + SEEDS_MAX):
         try:
             variant.scenario(seed)
+        except TypeError:  # the variant no longer fits the code
+            raise
         except Exception:
             return
     pytest.fail("the broken variant was not detected")

@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from tests.simulation.files import MemoryFile, MemoryFiles
-from tests.storage.log.replica import State
+from tests.storage.log.replica import FIRST_FRAME_POSITION, State
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, LogEntry
-from trimaran.storage.log.format import FIRST_FRAME_POSITION, PAGE_BYTES, Fingerprint, entry_crc
+from trimaran.storage.log.format import PAGE_BYTES, Fingerprint, entry_crc
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.recovery import NO_CHECKPOINT, Checkpoint, InstalledSnapshot
 from trimaran.storage.log.segment import UNKNOWN
