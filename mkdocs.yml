@@ -70,6 +70,7 @@ nav:
       - operate/kubernetes.md
       - operate/load-balancers.md
       - operate/tls.md
+      - operate/encryption.md
       - operate/access-keys.md
       - operate/quotas.md
       - operate/checklist.md
@@ -98,6 +99,7 @@ nav:
       - internals/replication.md
       - internals/shards.md
       - internals/storage.md
+      - internals/encryption.md
       - internals/queue-engine.md
       - internals/workflow-engine.md
       - internals/backup.md

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trimaran.api.admin import backup, health, upgrade
+from trimaran.api.admin import backup, encryption, health, upgrade
 from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.admin.shards import routes as shards
 from trimaran.api.aws import endpoint
@@ -59,6 +59,7 @@ ROUTES: tuple[Route, ...] = (
     *shards.ROUTES,
     *upgrade.ROUTES,
     *backup.ROUTES,
+    *encryption.ROUTES,
     *access_keys.ROUTES,
     *simple.ROUTES,
     *health.ROUTES,

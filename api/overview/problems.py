@@ -27,6 +27,7 @@ from trimaran.api.overview.backups import backup_problems, read_backup_status
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
+from trimaran.cluster.client.encryption import Encryption
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
 from trimaran.cluster.client.router import ShardRouter
@@ -216,6 +217,14 @@ def _names(names: list[str]) -> str:
     return ", ".join(names[:3]) + (f" and {len(names) - 3} others" if len(names) > 3 else "")
 
 
+def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Finding]:
+    """This is a note, because a warning would change the exit code of `doctor` for clusters of earlier releases."""
+    if queues and Encryption(client.status(), client.shard_0.self_checks()).state == "off":
+        what = f"Server-side encryption was requested for {_names(queues)}, but the storage is not encrypted"
+        remedy = "The SQS attributes do not turn it on. Give every node a --storage-key."
+        yield Finding("encryption-off", "note", what, remedy, "trimaran encryption status")
+
+
 class Problems:
     """The most severe problems of each code, and the total counts."""
 
@@ -258,6 +267,7 @@ async def find_problems(request: web.Request) -> Problems:
     cluster_problems = request.config_dict[CLIENT].problems()
     problems = Problems([*cluster_problems, *backup_problems(backup_status, now_ms, cluster_problems)])
     problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
+    problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
     found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)
     async for batch in in_batches(chain(found, stuck.findings())):
         problems.add(batch)

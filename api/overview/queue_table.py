@@ -61,6 +61,8 @@ class Queues:
         """The names of the source queues of each dead-letter queue."""
         self.at_risk: list[QueueInfo] = []
         """The queues that have dead letters, a dead-letter queue or a size limit."""
+        self.expecting_encryption: list[str] = []
+        """The queues for which an SQS client has explicitly enabled server-side encryption."""
         self._busiest: list[QueueInfo] = []
         self._total = dict.fromkeys(STATES, 0)
         self.add(queues)
@@ -80,6 +82,8 @@ class Queues:
                 self.sources.setdefault(settings.dead_letter_queue, []).append(name)
             if queue.dead or settings.dead_letter_queue or settings.messages_max or settings.bytes_max:
                 self.at_risk.append(queue)
+            if (sqs := settings.sqs) and (sqs.get("KmsMasterKeyId") or sqs.get("SqsManagedSseEnabled") == "true"):
+                self.expecting_encryption.append(name)
 
     def count(self, queue: QueueInfo, state: str) -> int:
         """Return a queue's count as the console shows it: all messages in a dead-letter queue are dead."""

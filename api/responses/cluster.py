@@ -179,3 +179,17 @@ class BackupStatusOut(TypedDict):
     every_ms: int
     restored_to: str | None
     paused: bool
+
+
+class NodeEncryptionOut(TypedDict):
+    node: str
+    state: Literal["behind", "current", "key-missing", "off", "unknown"]
+    key_ids: list[str]
+    stores: dict[str, str | None]
+    next_step: str | None
+
+
+class EncryptionOut(TypedDict):
+    state: Literal["complete", "incomplete", "off"]
+    key_id: str | None
+    nodes: list[NodeEncryptionOut]

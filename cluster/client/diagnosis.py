@@ -9,6 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from trimaran.cluster.client.clock_problems import find_clock_problems
+from trimaran.cluster.client.encryption import Encryption
 from trimaran.cluster.client.full_stores import find_full_stores
 from trimaran.cluster.client.known_damage import find_known_damage
 from trimaran.cluster.client.outage import Outage
@@ -141,6 +142,7 @@ class Diagnosis:
         return [
             *find_known_damage(status),
             *find_upgrade_notes(status),
+            *Encryption(status, self._router.shard_0.self_checks()).findings(),
             *find_change_notes(self._router.shard_map),
             *find_removed_replicas(self._removed_holders().keys()),
         ]

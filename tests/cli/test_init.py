@@ -32,7 +32,7 @@ def test_init_writes_a_configuration_and_a_certificate_for_names_ipv4_and_ipv6(r
         assert (config.node, config.peers, config.http, config.raft) == (node, PEERS, "*:7700", "*:7800")
         named = {config.tls_ca, config.tls_cert, config.tls_key, config.https_cert, config.https_key, config.seal_key}
         written = {Path("/etc/trimaran", path.name) for path in (OUT / node).iterdir()}
-        assert written == {*named, Path("/etc/trimaran/trimaran.toml")}
+        assert written == {*named, config.storage_key, Path("/etc/trimaran/trimaran.toml")}
         assert describe([OUT / node / "node.crt"])[0].hosts == [node, host, "queues.example", "localhost"]
 
 

@@ -51,6 +51,7 @@ COMMANDS = {
         "cluster": ("cluster:cluster", "Show the cluster's status; add, remove, replace and upgrade nodes."),
         "shards": ("shards.command:shards", "Spread the queues over more nodes; show, split and move shards."),
         "certs": ("setup.certs:certs", "Create TLS certificates for nodes."),
+        "encryption": ("setup.encryption:encryption", "Create and rotate storage keys; show which nodes use them."),
         "doctor": ("doctor:doctor", "List problems and their remedies."),
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
         "dashboards": ("dashboards:dashboards", "Export Grafana dashboards and Prometheus alerts."),

@@ -33,6 +33,9 @@ def recover(
     address: Annotated[
         str | None, Parameter(help="HOST:PORT of the node's Raft port. Default: the recorded address.")
     ] = None,
+    storage_key: Annotated[
+        UserPath | None, Parameter(help="The file of storage keys. Default: the one that the node last used.")
+    ] = None,
     json: Json = False,
 ) -> int:
     """Turn one stopped node into a new cluster, after a majority of the nodes is permanently lost.
@@ -61,10 +64,11 @@ def recover(
     from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
     from trimaran.cluster.replica.shards.recovery import plan_recovery
     from trimaran.storage.base.disk import UnusableError
+    from trimaran.storage.base.key_file import read_keys, recorded_location
     from trimaran.storage.base.protocols import StorageFailure
 
     try:
-        with survivor(data) as node:
+        with survivor(data, read_keys(storage_key or recorded_location(data))) as node:
             name, found = node.identity.node, node.summarize()
             _show(node, found, json=json)
             if not force:

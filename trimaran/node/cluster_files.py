@@ -14,6 +14,8 @@ from trimaran.cluster.network.sockets import ALL_INTERFACES
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, find_seal_key, issue, known_hosts
 from trimaran.node.config import SHARD_PORTS
 from trimaran.node.errors import CertificateError
+from trimaran.storage.base.cipher import StorageKey
+from trimaran.storage.base.key_file import STORAGE_KEY, StorageKeyError, read_keys, write_keys
 from trimaran.storage.base.private_files import write_atomically
 
 CONFIG_FILE = "trimaran.toml"
@@ -41,7 +43,9 @@ class ClusterPlan:
         return Address(self.hosts[node], self.raft_port)
 
 
-def create_cluster(directory: Path, plan: ClusterPlan, *, days: int, seal_key: Path | None = None) -> None:
+def create_cluster(
+    directory: Path, plan: ClusterPlan, *, days: int, seal_key: Path | None = None, is_encrypted: bool = True
+) -> None:
     """Create a CA and all nodes' files in a new or empty directory. Raises `CertificateError`."""
     try:
         is_used = os.path.lexists(directory) and any(directory.iterdir())
@@ -53,12 +57,14 @@ def create_cluster(directory: Path, plan: ClusterPlan, *, days: int, seal_key: P
             "to this one with --add"
         )
     create_ca(directory, seal_key=seal_key)
+    keys = [StorageKey()] if is_encrypted else []
+    write_storage_keys(directory, keys)
     for node in plan.hosts:
-        _write_node(directory, plan, node, days)
+        _write_node(directory, plan, node, days, keys)
 
 
 def add_node(directory: Path, plan: ClusterPlan, node: str, *, days: int) -> None:
-    """Write the files of a new node, with the CA and the seal key in `directory`. Raises `CertificateError`."""
+    """Write the files of a new node, with the CA and the keys in `directory`. Raises `CertificateError`."""
     if find_seal_key(directory) is None:
         raise CertificateError(
             f"{directory} holds no {SEAL_KEY}: set --dir to the directory that was created for this cluster"
@@ -68,19 +74,38 @@ def add_node(directory: Path, plan: ClusterPlan, node: str, *, days: int) -> Non
             f"{directory} already has a node {node}, and nothing was changed: a new node needs a new name. To renew "
             f"its certificate, run trimaran certs issue {node} --replace"
         )
-    _write_node(directory, plan, node, days)
+    _write_node(directory, plan, node, days, read_storage_keys(directory))
 
 
-def _write_node(directory: Path, plan: ClusterPlan, node: str, days: int) -> None:
+def read_storage_keys(directory: Path) -> list[StorageKey]:
+    """Return the storage keys in a cluster's directory, if it has any. Raises `CertificateError`."""
+    is_encrypted = os.path.lexists(directory / STORAGE_KEY) or any(directory.glob(f"*/{STORAGE_KEY}"))
+    try:
+        return read_keys(directory / STORAGE_KEY) if is_encrypted else []
+    except StorageKeyError as error:
+        raise CertificateError(str(error)) from error
+
+
+def write_storage_keys(folder: Path, keys: list[StorageKey]) -> None:
+    """Write a key file if there are keys, and none exists. Raises `CertificateError`."""
+    try:
+        if keys and not os.path.lexists(folder / STORAGE_KEY):
+            write_keys(folder / STORAGE_KEY, keys)
+    except OSError as error:
+        raise CertificateError(f"{folder / STORAGE_KEY} cannot be written: {error.strerror}") from error
+
+
+def _write_node(directory: Path, plan: ClusterPlan, node: str, days: int, keys: list[StorageKey]) -> None:
     # The first access key can only be created through `localhost`.
     (place,) = issue(directory, [node], [plan.hosts[node], *plan.shared_hosts, "localhost"], days=days)
+    write_storage_keys(place, keys)
     try:
-        write_atomically(place / CONFIG_FILE, configuration(plan, node).encode(), replace=False)
+        write_atomically(place / CONFIG_FILE, configuration(plan, node, bool(keys)).encode(), replace=False)
     except OSError as error:
         raise CertificateError(f"{place / CONFIG_FILE} cannot be written: {error.strerror}") from error
 
 
-def configuration(plan: ClusterPlan, node: str) -> str:
+def configuration(plan: ClusterPlan, node: str, is_encrypted: bool = False) -> str:
     """Return a node's configuration file.
 
     A node listens on all interfaces, because its address may be translated by NAT, or be a name that the node's own
@@ -90,6 +115,7 @@ def configuration(plan: ClusterPlan, node: str) -> str:
     ca, cert, key, seal_key = (
         _quoted(plan.config_directory / name) for name in (CA_CERT, NODE_CERT, NODE_KEY, SEAL_KEY)
     )
+    storage_key = f"storage_key = {_quoted(plan.config_directory / STORAGE_KEY)}\n" if is_encrypted else ""
     peers = "\n".join(f'{name} = "{plan.raft(name)}"' for name in plan.hosts)
     return f"""\
 # `trimaran serve --help` lists all settings. Add further ones above [peers].
@@ -98,7 +124,7 @@ data = {_quoted(plan.data)}
 http = "{Address(host, plan.http_port)}"
 raft = "{Address(host, plan.raft_port)}"  # data shards use the {SHARD_PORTS} ports after it, unless shard_ports is set
 seal_key = {seal_key}
-
+{storage_key}
 [peers]
 {peers}
 

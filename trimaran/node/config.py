@@ -9,6 +9,7 @@ An invalid value raises a `ConfigError` that names its source. If two settings c
 
 from __future__ import annotations
 
+import os
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -193,6 +194,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "next to --tls-key, or in --data, where a single node creates it."
         ),
     ] = None
+    storage_key: Annotated[
+        Path | None,
+        _setting(
+            "File with the keys that encrypt the stored messages, from `trimaran encryption new-key`. It must be "
+            "outside --data. When the node starts, it converts its data to the first key. Default: no encryption."
+        ),
+    ] = None
     tls_ca: Annotated[Path | None, _setting("CA certificates for verifying the other nodes.")] = None
     tls_cert: Annotated[Path | None, _setting("This node's certificate. Its common name must be --node.")] = None
     tls_key: Annotated[Path | None, _setting("Private key for --tls-cert.")] = None
@@ -300,6 +308,11 @@ def check(config: Config) -> None:
         raise ConfigError(
             f"--http {http} can be reached from other machines, but its traffic is not encrypted: set "
             "--https-cert and --https-key, or add --plain-http if a proxy terminates TLS or the network is trusted"
+        )
+    if config.storage_key and Path(os.path.realpath(config.storage_key)).is_relative_to(os.path.realpath(config.data)):
+        raise ConfigError(
+            f"--storage-key {config.storage_key} is inside --data {config.data}, so every copy of the data would "
+            "include its key: move the file, preferably to another disk"
         )
     _check_order(config)
 

@@ -98,7 +98,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     tasks.append(forever(collect_periodically()))
     if gateway.number == 0:
         tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
-        tasks.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
+        checker = SelfChecker(client, server.keys, config, gateway.derived_from, gateway.conversion_error)
+        tasks.append(forever(checker.run()))
         tasks += [forever(Controller(client).run()), forever(Upkeep(client).run())]
     if gateway.number == 0 and gateway.unsealed:
         tasks.append(forever(_stop_at_access_key(client, config)))

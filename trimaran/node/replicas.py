@@ -20,6 +20,7 @@ from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import worker
 from trimaran.cluster.runtime.supervisor import Child
 from trimaran.storage.base.disk import CRASH_MARKER, STORE
+from trimaran.storage.base.store_key import store_folder
 
 _log = structlog.get_logger()
 
@@ -79,7 +80,7 @@ class DataReplicas:
         directory = directory_of(self._data, name)
         try:
             recorded = self._recorded(name)
-            if recorded is None and (directory / STORE).exists() and not has_never_had_members(directory):
+            if recorded is None and store_folder(directory).exists() and not has_never_had_members(directory):
                 return "its members.json is missing or damaged"
             return reason_to_keep(self._layout, name, recorded)
         except OSError as error:

@@ -1,4 +1,4 @@
-"""A background task of a node's first gateway: it checks the seal key, runs access resets, and reports to all nodes."""
+"""A background task of a node's first gateway: it checks its key files, runs access resets and reports to all nodes."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
 from trimaran.node.serve import TLS_FOLDER
+from trimaran.node.storage_keys import describe_keys
 
 INTERVAL_S = 1.0
 
@@ -26,10 +27,13 @@ _log = structlog.get_logger()
 class SelfChecker:
     """Runs one node's self-checks periodically."""
 
-    def __init__(self, client: ShardRouter, ring: KeyCache, config: Config, derived_from: bytes) -> None:
+    def __init__(
+        self, client: ShardRouter, ring: KeyCache, config: Config, derived_from: bytes, conversion_error: str = ""
+    ) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
         self._client, self._ring, self._config, self._derived_from = client, ring, config, derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
+        self._conversion_error = conversion_error
         self._trouble: str | None = None
 
     async def run(self) -> None:
@@ -41,6 +45,7 @@ class SelfChecker:
             await asyncio.sleep(INTERVAL_S)
 
     async def _report(self) -> None:
+        storage_keys = await asyncio.to_thread(describe_keys, self._config, self._conversion_error)
         client, keys = self._client, (await self._ring.current(local=True)).keys.values()
         derives = bool(self._derived_from)
         seal = self._ring.seal_file
@@ -52,7 +57,7 @@ class SelfChecker:
             else:
                 _log.error("wrong seal key: not ready", cause=checks.trouble, remedy=checks.notices[0].remedy)
         notices = [*checks.notices, *self._reset.notices(self._config.node)]
-        client.publish_self_checks(msgspec.structs.replace(checks, notices=notices))
+        client.publish_self_checks(msgspec.structs.replace(checks, notices=notices, storage_keys=storage_keys))
 
     async def _follow_seal_key(self) -> None:
         """Derive a new certificate when the seal key has changed. The node's processes watch those files."""

@@ -22,10 +22,11 @@ from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
-from trimaran.node import without_seal_key
+from trimaran.node import storage_keys, without_seal_key
 from trimaran.node.config import TLS_FILES, Config, shard_ports
 from trimaran.node.notify import Notifier
 from trimaran.node.replicas import DataReplicas, replica_child
+from trimaran.storage.base.key_file import StorageKeyError, record_location
 from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_MARGIN_S = 2.0
@@ -50,6 +51,8 @@ class GatewayConfig(msgspec.Struct, frozen=True):
     """The fingerprint of the seal key from which the node derived its certificate, if it did."""
     state_descriptor: int | None = None
     """The file descriptor for `notify.report_state`, if systemd expects notifications."""
+    conversion_error: str = ""
+    """The reason why a store was not converted to the current storage key."""
 
 
 def socket_path(config: Config) -> str:
@@ -100,6 +103,7 @@ def serve(config: Config) -> int:
     """Run a node until it is stopped. Returns its exit code."""
     configure_logging(config.log_format, config.log_level, node=config.node, process="supervisor")
     try:
+        outdated = storage_keys.check_keys(config)
         if not config.data.exists():
             _check_ports(config)  # so that a failed first start leaves no directory behind
         identity = claim_directory(config.data, config.node, config.members)
@@ -113,25 +117,33 @@ def serve(config: Config) -> int:
             make(seal_key(config))  # only a single node creates its own, since a cluster's nodes must share one
         unsealed = is_unsealed(config)
         derived_from = check_certificates(config, unsealed)
-    except (IdentityError, SealError, TlsError, OSError) as error:
+    except (IdentityError, SealError, StorageKeyError, TlsError, OSError) as error:
         sys.stderr.write(f"trimaran: {error}\n")
         return 1
+    record_location(config.data, config.storage_key)
     _log.info("node starting", http=config.http, data=str(config.data))
     if unsealed:
         _log.warning("no seal key: any program that reaches --raft can pose as a node", remedy=REMEDY)
-    return asyncio.run(_supervise(config, identity, unsealed, derived_from))
+    try:
+        conversion_error = storage_keys.convert_stores(config, outdated)
+    except KeyboardInterrupt:
+        _log.info("stopped during the conversion, which starts again with the node")
+        return 0
+    gateway = GatewayConfig(
+        os.getpid(), socket_path(config), config.to_json().decode(), 0, unsealed, derived_from, None, conversion_error
+    )
+    return asyncio.run(_supervise(config, _shard_config(config, identity, gateway), gateway))
 
 
-async def _supervise(config: Config, identity: Identity, unsealed: bool, derived_from: bytes) -> int:
+async def _supervise(config: Config, shard: ReplicaConfig, gateway: GatewayConfig) -> int:
     stop_s = config.request_timeout_ms / 1000 + STOP_MARGIN_S
     address = os.environ.pop("NOTIFY_SOCKET", "")
-    shard = _shard_config(config, identity, unsealed)
     replicas = DataReplicas(config.data, shard)
     if not address:
-        return await supervise(_children(config, shard, unsealed, derived_from), stop_s=stop_s, optional=replicas)
+        return await supervise(_children(config, shard, gateway), stop_s=stop_s, optional=replicas)
     notifier = Notifier(address, config.gateways)
     notifier.start()
-    children = _children(config, shard, unsealed, derived_from, notifier.descriptor)
+    children = _children(config, shard, gateway, notifier.descriptor)
     return await supervise(children, stop_s=stop_s, on_stopping=notifier.stopping, optional=replicas)
 
 
@@ -191,14 +203,14 @@ def _check_free(flag: str, address: Address) -> None:
         raise OSError(f"{flag} {address}: cannot listen there: {cause}") from error
 
 
-def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ReplicaConfig:
+def _shard_config(config: Config, identity: Identity, gateway: GatewayConfig) -> ReplicaConfig:
     return ReplicaConfig(
         parent=os.getpid(),
         node=config.node,
         cluster=identity.cluster,
         shard=0,
         directory=str(config.data / "shard-0"),
-        socket=socket_path(config),
+        socket=gateway.socket,
         listen=config.raft,
         peers=dict(config.members),
         founders=identity.members,
@@ -211,18 +223,18 @@ def _shard_config(config: Config, identity: Identity, unsealed: bool) -> Replica
         election_max_ms=config.election_max_ms,
         log_format=config.log_format,
         log_level=config.log_level,
-        tls=tls_files(config, unsealed),
+        tls=tls_files(config, gateway.unsealed),
         auto_finish_upgrade=config.auto_finish_upgrade,
         shard_ports=shard_ports(config),
+        storage_key=str(config.storage_key.absolute()) if config.storage_key else "",
     )
 
 
 def _children(
-    config: Config, shard: ReplicaConfig, unsealed: bool, derived_from: bytes, state_descriptor: int | None = None
+    config: Config, shard: ReplicaConfig, gateway: GatewayConfig, state_descriptor: int | None = None
 ) -> list[Child]:
     gateways = [
-        GatewayConfig(os.getpid(), shard.socket, config.to_json().decode(), n, unsealed, derived_from, state_descriptor)
-        for n in range(config.gateways)
+        msgspec.structs.replace(gateway, number=n, state_descriptor=state_descriptor) for n in range(config.gateways)
     ]
     inherited = () if state_descriptor is None else (state_descriptor,)
     return [

@@ -22,6 +22,7 @@ from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
 from trimaran.cluster.backup.objects import Codec, read_key
 from trimaran.cluster.backup.space import SpaceCheck, no_check
 from trimaran.node.config import Config, ConfigError, load
+from trimaran.storage.base.key_file import StorageKeyError
 
 PROGRESS_S = 5.0
 """Interval between progress lines."""
@@ -37,10 +38,10 @@ ClusterId = Annotated[str | None, Parameter(help="The id of the cluster, if the 
 
 @contextmanager
 def reported() -> Iterator[None]:
-    """Turn a `BackupError` into the command's error."""
+    """Turn a `BackupError` or a `StorageKeyError` into the command's error."""
     try:
         yield
-    except BackupError as error:
+    except (BackupError, StorageKeyError) as error:
         failure = CommandError(printable(str(error)))
         failure.code = Exit.UNAVAILABLE if isinstance(error, ClusterUnavailableError) else Exit.FAILED
         raise failure from error
@@ -69,10 +70,13 @@ def open_codec(key: Path | None, plain: bool) -> Codec:
     return Codec(None if key is None else read_key(key))
 
 
-def load_config(file: Path | None, data: Path | None, raft: str | None = None) -> Config:
+def load_config(
+    file: Path | None, data: Path | None, raft: str | None = None, storage_key: Path | None = None
+) -> Config:
     """Return a node's settings, from the same sources as `trimaran serve`. Raises `UsageError`."""
     try:
-        flags = {name: str(value) for name, value in (("data", data), ("raft", raft)) if value is not None}
+        given = {"data": data, "raft": raft, "storage_key": storage_key}
+        flags = {name: str(value) for name, value in given.items() if value is not None}
         return load(flags, os.environ, file)
     except ConfigError as error:
         raise UsageError(str(error)) from error

@@ -33,6 +33,7 @@ from trimaran.cli.backup.options import (
     reported,
 )
 from trimaran.cli.backup.ports import ShardPorts, check_own_ports, offered_ports
+from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_stderr
 from trimaran.cluster.backup import restore as restoring
 from trimaran.cluster.backup.catalog import Catalog, Point
@@ -41,6 +42,8 @@ from trimaran.cluster.backup.restoration import Restoration
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.node.config import Config
 from trimaran.node.serve import check_certificates, is_unsealed, seal_key, tls_files
+from trimaran.storage.base.cipher import StorageKey
+from trimaran.storage.base.key_file import read_keys
 
 _RESTORE_ID = re.compile(r"([0-9]{1,10})-([0-9]{1,15})-[0-9a-f]{16}")
 
@@ -63,6 +66,9 @@ def restore(
         str | None, Parameter(help="The node's Raft address. A single node needs one for a backup with shards.")
     ] = None,
     shard_ports: ShardPorts = None,
+    storage_key: Annotated[
+        UserPath | None, Parameter(help="The key file that encrypts the restored data. Default: that in the settings.")
+    ] = None,
     json: Json = False,
 ) -> int:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
@@ -78,9 +84,10 @@ def restore(
     """
     if config is None and data is None:
         raise UsageError("give the node's --config, or --data for a single node")
-    settings = load_config(config, data, raft)
+    settings = load_config(config, data, raft, storage_key)
     peers, ports = dict(settings.members), offered_ports(settings, shard_ports or [])
     with reported(), _interrupted_by_sigterm():
+        keys = read_keys(settings.storage_key)
         restoring.check_empty(settings.data)
         catalogs = find_catalogs(destination, key, plain, cluster)
         if restore_id is None:
@@ -88,9 +95,16 @@ def restore(
             _check_raft(restoration.point, settings)
         else:
             restoration = _from_id(restore_id.strip(), catalogs, settings, without_keys, ports)
+        if not keys and restoring.was_encrypted(restoration.catalog, restoration.point):
+            print_stderr(
+                "warning: the original storage was encrypted, but this copy will not be, because no --storage-key is "
+                "set. It may be a new one, from trimaran encryption new-key"
+            )
         check_own_ports(restoration, settings)
         _refuse_if_running(restoration, settings)
-        restoring.restore(restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines())
+        restoring.restore(
+            restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines(), keys=keys
+        )
     point, others = restoration.point, sorted(peers.keys() - {settings.node})
     if json:
         facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
@@ -219,7 +233,15 @@ def verify(
             restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms(), ports)
             with tempfile.TemporaryDirectory(prefix="trimaran-verify-") as folder:
                 bytes_max = max(defaults.store_bytes_max, shutil.disk_usage(folder).free)
-                restoring.restore(restoration, Path(folder), defaults.node, bytes_max, ProgressLines(), rereads=True)
+                restoring.restore(
+                    restoration,
+                    Path(folder),
+                    defaults.node,
+                    bytes_max,
+                    ProgressLines(),
+                    rereads=True,
+                    keys=[StorageKey()],
+                )
     result = "restores, and has the right digest" if deep else "is complete"
     print_line(f"point {point.number} of {timestamp(point.at_ms)} {result}")
     return Exit.DONE

@@ -40,7 +40,7 @@ def init(
     days: Annotated[int, Parameter(validator=_days, help="Validity in days.")] = 3650,
     previous: Annotated[
         UserPath | None,
-        Parameter(name="--from", help="Directory of the CA to replace. Its seal key and host names are kept."),
+        Parameter(name="--from", help="Directory of the CA to replace. Its other keys and host names are kept."),
     ] = None,
     seal_key: Annotated[UserPath | None, Parameter(help="An existing cluster's seal key, to distribute.")] = None,
 ) -> int:
@@ -52,8 +52,11 @@ def init(
     ```
     """
     from trimaran.node.certificates import BOTH_CERTS, CA_KEY, create_ca
+    from trimaran.node.cluster_files import read_storage_keys, write_storage_keys
 
+    storage_keys = read_storage_keys(previous) if previous is not None else []
     made = create_ca(directory, days=days, previous=previous, seal_key=seal_key)
+    write_storage_keys(directory, storage_keys)
     print_line(f"created a CA, valid for {days} days: {made}")
     print_line(f"Anyone with {directory / CA_KEY} can pose as a node: keep it off the nodes, and back it up.")
     if previous is not None:

@@ -1,4 +1,4 @@
-"""`trimaran init`: writes each node's configuration, certificates and seal key."""
+"""`trimaran init`: writes each node's configuration, certificates and keys."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX
 from trimaran.node.certificates import CA_CERT, CA_KEY, NODE_DAYS
 from trimaran.node.cluster_files import ClusterPlan, add_node, create_cluster
 from trimaran.node.config import PORT_MAX, SHARD_PORTS
+from trimaran.storage.base.key_file import STORAGE_KEY
 
 _HOST_NAME = re.compile(r"(?=.{1,253}$)([a-z0-9_][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9_][a-z0-9_-]{0,62}", re.ASCII)
 """A DNS name. Its last label is not a number, so that a mistyped IPv4 address does not pass as one."""
@@ -44,8 +45,11 @@ def init(
     seal_key: Annotated[
         UserPath | None, Parameter(help="An existing seal key to use, for a cluster that you restore from a backup.")
     ] = None,
+    unencrypted: Annotated[
+        bool, Parameter(help="Create no storage key, so that messages are stored readably.")
+    ] = False,
 ) -> int:
-    """Write the files of a secured cluster: each node's configuration, certificates and seal key.
+    """Write the files of a secured cluster: each node's configuration, certificates, seal key and storage key.
 
     It contacts no machine, and never overwrites a file. To add a node later, list the current members and the new
     node, and repeat your other options.
@@ -67,7 +71,10 @@ def init(
         _path_on_nodes("--data", data),
     )
     if add is None:
-        create_cluster(directory, plan, days=days, seal_key=seal_key)
+        if not unencrypted and plan.config_directory.is_relative_to(plan.data):
+            print_stderr("trimaran: storage is not encrypted, because its key in --config-dir would be inside --data")
+            unencrypted = True
+        create_cluster(directory, plan, days=days, seal_key=seal_key, is_encrypted=not unencrypted)
         _print_first_steps(directory, plan)
         return Exit.DONE
     if add not in plan.hosts or len(plan.hosts) == 1:
@@ -139,7 +146,11 @@ def _print_copy_steps(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) 
 def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
     nodes = list(plan.hosts)
     print_line(f"created the files of {', '.join(nodes)} in {directory}")
-    print_line(f"Back up this directory and keep it secret. {directory / CA_KEY} must stay off the nodes.\n")
+    print_line(f"Back up this directory and keep it secret. {directory / CA_KEY} must stay off the nodes.")
+    if (directory / STORAGE_KEY).exists():
+        print_line(f"Messages are encrypted with {directory / STORAGE_KEY}. If you lose every copy of it, no node can")
+        print_line("read its data, and only a backup brings the messages back.")
+    print_line("")
     _print_copy_steps(directory, plan, nodes)
     first = plan.http(nodes[0])
     local = first if first.is_loopback else Address("localhost", first.port)
@@ -158,7 +169,11 @@ def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
 
 
 def _print_joining_steps(directory: Path, plan: ClusterPlan, node: str) -> None:
-    print_line(f"created the files of {node} in {directory / node}\n")
+    print_line(f"created the files of {node} in {directory / node}")
+    if (directory / STORAGE_KEY).exists():
+        print_line(f"Its storage key is a copy of {directory / STORAGE_KEY}.\n")
+    else:
+        print_line(f"Its storage will not be encrypted, because there is no {directory / STORAGE_KEY}.\n")
     _print_copy_steps(directory, plan, [node])
     print_line("3. Make it a member, with an admin key:")
     print_line(f"     trimaran cluster add {node} {shlex.quote(str(plan.raft(node)))}")
