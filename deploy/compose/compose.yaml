@@ -9,6 +9,7 @@
 # Requests from the host are not loopback requests inside a container, so only `exec` works without an access key.
 # Nodes authenticate each other with the seal key, which the `keys` service creates if it is missing. With several
 # machines, copy it to each. HTTP is not encrypted, and its ports are published only on the host's loopback address.
+# To encrypt the stored messages, add -f deploy/compose/encrypted.yaml.
 
 name: trimaran
 

@@ -21,6 +21,11 @@ sealKey:
   # Set this if a tool renders the chart without access to the cluster, as Argo CD does.
   existingSecret: ""
 
+storageKey:
+  # A Secret with storage.key, from `trimaran encryption new-key`. Without one, messages are not encrypted on disk.
+  # The chart creates none, because deleting the namespace would then destroy the only copy of the key.
+  existingSecret: ""
+
 # Further node settings, named as in the configuration file: {gateways: 2, public_url: "https://queues.example.com"}.
 config: {}
 

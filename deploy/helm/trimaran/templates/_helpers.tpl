@@ -23,6 +23,11 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{ .Values.sealKey.existingSecret | default (printf "%s-seal-key" (include "trimaran.name" .)) }}
 {{- end }}
 
+{{/* `helm upgrade --reuse-values` from an earlier chart leaves `storageKey` undefined. */}}
+{{- define "trimaran.storageKeySecret" -}}
+{{ (.Values.storageKey).existingSecret | default "" }}
+{{- end }}
+
 {{/* The shard ports, as a JSON array. A service mesh carries only the ports that are declared. */}}
 {{- define "trimaran.shardPorts" -}}
 {{ untilStep 7801 (add 7801 .Values.shardPorts | int) 1 | toJson }}
@@ -37,6 +42,9 @@ http = "*:7700"
 raft = "*:7800"
 shard_ports = "7801-{{ add 7800 .Values.shardPorts }}"
 seal_key = "/etc/trimaran/seal/seal.key"
+{{- if include "trimaran.storageKeySecret" . }}
+storage_key = "/etc/trimaran/storage/storage.key"
+{{- end }}
 {{- if .Values.plainHttp }}
 plain_http = true
 {{- else }}

@@ -1,6 +1,7 @@
 {{- $name := include "trimaran.name" . }}
 {{- $scheme := include "trimaran.scheme" . | upper }}
 {{- $backup := and .Values.backup.enabled .Values.backup }}
+{{- $storageKey := include "trimaran.storageKeySecret" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -82,7 +83,8 @@ spec:
             httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 150
+            # A node opens its port only after it has converted its data to a new storage key. Allow a day for that.
+            failureThreshold: {{ if $storageKey }}43200{{ else }}150{{ end }}
           livenessProbe:
             httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
             periodSeconds: 10
@@ -102,6 +104,9 @@ spec:
           volumeMounts:
             {{- include "trimaran.mounts" . | nindent 12 }}
             - {name: tmp, mountPath: /tmp}
+            {{- if $storageKey }}
+            - {name: storage-key, mountPath: /etc/trimaran/storage, readOnly: true}
+            {{- end }}
             {{- if and $backup .Values.maintenance }}
             {{- include "trimaran.backupMounts" . | nindent 12 }}
             {{- end }}
@@ -113,6 +118,9 @@ spec:
         - {name: config, configMap: {name: {{ $name }}}}
         # 288 is the mode 0440.
         - {name: seal, secret: {secretName: {{ include "trimaran.sealKeySecret" . | quote }}, defaultMode: 288}}
+        {{- with $storageKey }}
+        - {name: storage-key, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+        {{- end }}
         {{- with .Values.https.existingSecret }}
         - {name: https, secret: {secretName: {{ quote . }}, defaultMode: 288}}
         {{- end }}
