@@ -115,6 +115,9 @@ bench-outbox: $(VENV)/ready
 	@$(BIN)/python -m tests.outbox.postgres
 	$(BIN)/python -m benchmarks.outbox $(OUTBOX)
 
+bench-encryption: $(VENV)/ready
+	$(BIN)/python -m benchmarks.encryption $(ENCRYPTION)
+
 bench-scale: $(VENV)/ready
 	$(BIN)/python -m benchmarks.scale $(SCALE)
 

@@ -100,8 +100,10 @@ def main() -> int:
             arguments.once,
             arguments.broken,
             first_release(number + 1, arguments.upgrade_every),
+            number % 4 in (0, 3) or arguments.faults == ("rotate-key",),  # half of the runs, with both sizes
         )
         release = plan.release or WORKING_TREE.name
+        release += ", encrypted" if plan.is_encrypted else ""
         print_progress(f"run {number + 1} of {arguments.runs}: seed {plan.seed}, {nodes} nodes of {release}")
         verdict = one(plan, "tests.chaos.growth" if arguments.grow else "tests.chaos.run")
         if verdict is None:

@@ -16,6 +16,7 @@ from tests.chaos.fault_calls import KillAtCommit, KillAtCopy, KillAtInstall, Kil
 from tests.chaos.fault_clients import SilentClients, SlowClients
 from tests.chaos.fault_clocks import ClockJump
 from tests.chaos.fault_disks import DiskFull, DiskLow, FewFlippedBits, FlippedBits, LostTail, PowerCut
+from tests.chaos.fault_keys import RotateKey
 from tests.chaos.fault_members import GrowAndShrink, Replace
 from tests.chaos.fault_networks import Cut, CutAll, CutHalves, CutLeader, CutOneWay, CutRing, Loss, SlowLinks
 from tests.chaos.fault_processes import (
@@ -41,6 +42,7 @@ FAMILIES: dict[str, tuple[type[Fault], ...]] = {
     "clients": (SilentClients, SlowClients),
     "members": (Replace, GrowAndShrink),
     "releases": (SwitchRelease, SwitchBySnapshot),
+    "keys": (RotateKey,),
     "clocks": (ClockJump,),
 }
 FAULTS = {kind.name: kind for kinds in FAMILIES.values() for kind in kinds}

@@ -18,6 +18,8 @@ from tests.chaos.tools import run
 from tests.cluster.network.certs import Authority
 from tests.processes.nodes import POLL_S, Cluster, Node, eventually
 from tests.releases.checkout import WORKING_TREE, Checkout
+from trimaran.storage.base.cipher import StorageKey
+from trimaran.storage.base.key_file import read_keys, write_keys
 
 MIB = 1024 * 1024
 INSIDE = Path(__file__).parent / "inside"
@@ -61,8 +63,15 @@ class Fleet(Cluster):
     disk_bytes = DISK_BYTES
 
     def __init__(
-        self, directory: Path, count: int = 3, seed: str = "", broken: str = "", release: Checkout = WORKING_TREE
+        self,
+        directory: Path,
+        count: int = 3,
+        seed: str = "",
+        broken: str = "",
+        release: Checkout = WORKING_TREE,
+        is_encrypted: bool = False,
     ) -> None:
+        self.is_encrypted, self._first_key = is_encrypted, StorageKey()
         self.directory, self.rng, self.broken = directory, random.Random(seed), broken
         self.network, self.authority = Network(), Authority(directory / "certs")
         self.disks: dict[str, Disk] = {}
@@ -97,7 +106,15 @@ class Fleet(Cluster):
             node.environment["TRIMARAN_CHAOS_BROKEN"] = self.broken
         self.nodes[name] = node
         self.install(name, self.base_release)
+        if self.is_encrypted:
+            self.add_storage_key(name)
         return node
+
+    def add_storage_key(self, name: str) -> None:
+        """Give a node another current key, effective at its next start. All nodes share their first one."""
+        path = self.directory / f"{name}.keys"
+        write_keys(path, [StorageKey(), *read_keys(path)] if path.exists() else [self._first_key])
+        self.nodes[name].environment["TRIMARAN_STORAGE_KEY"] = str(path)
 
     def install(self, name: str, release: Checkout) -> None:
         """Make a node run `release` from its next start on."""

@@ -14,6 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from tests.chaos.fault_keys import adopt_encryption
 from tests.chaos.fault_releases import finish_upgrade
 from tests.chaos.fleet import MIB, RECOVERY_S, Fleet
 from tests.chaos.history import Findings, History
@@ -153,6 +154,11 @@ class GrowthRun(Run):
                 await Fleet.recovered(fleet)
                 fleet.serving.append(name)
         await finish_upgrade(fleet)
+        for name in fleet.nodes if self.plan.is_encrypted else ():
+            await load.avoid(name)
+            await adopt_encryption(fleet, name)
+            await Fleet.recovered(fleet)
+            fleet.serving.append(name)
 
     async def _await_links(self, fleet: ShardedFleet) -> None:
         """Wait until every kind of transaction has run since the upgrade, because earlier ones left no links."""

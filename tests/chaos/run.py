@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from tests.chaos.fault import Fault
+from tests.chaos.fault_keys import RotateKey, adopt_encryption
 from tests.chaos.fault_releases import SWITCHES, finish_upgrade
 from tests.chaos.faults import FAULTS, spread
 from tests.chaos.fleet import Fleet
@@ -30,6 +31,8 @@ PAIR_CHANCE = 0.3
 """The probability that a second fault in another layer runs at the same time."""
 SWITCH_CHANCE = 0.5
 """The probability that the next fault changes a node's release, while an upgrade is unfinished."""
+ROTATION_CHANCE = 0.1
+"""The additional probability that the next fault changes a storage key, in an encrypted run."""
 MIXED_SHARE = 0.8
 """The share of a run's time after which its upgrade is finished."""
 PAUSE_S = (0.5, 3.0)
@@ -112,6 +115,8 @@ class Plan:
     once: bool = False
     broken: str = ""
     release: str = ""
+    is_encrypted: bool = False
+    """With a `release`, the nodes adopt encryption after their upgrade."""
 
 
 class Run:
@@ -131,7 +136,8 @@ class Run:
         """Execute the run and return its verdict."""
         violations, began_s, is_drained = list[str](), time.monotonic(), False
         release = checkout(self.plan.release) if self.plan.release else WORKING_TREE
-        async with self.fleet_type(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken, release) as fleet:
+        plan, is_encrypted = self.plan, self.plan.is_encrypted and not self.plan.release
+        async with self.fleet_type(self.directory, plan.nodes, plan.seed, plan.broken, release, is_encrypted) as fleet:
             load = Load(fleet, fleet.serving, self.profile, self.plan.seed)
             await load.prepare()
             self.subscribers = Subscribers(fleet, fleet.serving)
@@ -184,6 +190,8 @@ class Run:
 
     async def _inject_faults(self, fleet: Fleet, load: Load) -> None:
         left, switches = spread(self.plan.kinds, self.rng), []
+        if RotateKey.name in left and not fleet.is_encrypted:
+            left.remove(RotateKey.name)
         await self._pause(load)
         if self.plan.release:
             await self._faults(fleet, load, left, MIXED_SHARE * self.plan.seconds)
@@ -191,6 +199,8 @@ class Run:
             print_progress(
                 f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished"
             )
+            for name in fleet.nodes if self.plan.is_encrypted else ():
+                await adopt_encryption(fleet, name)
             switches = [name for name in left if name in SWITCHES]
         await self.subscribers.start()  # not before the upgrade, because earlier releases waste attempts
         left = [name for name in left if name not in SWITCHES]
@@ -209,6 +219,8 @@ class Run:
         kinds = [FAULTS[name] for name in sorted(names)]
         switches = [kind for kind in kinds if kind.name in SWITCHES]
         chosen = self.rng.choice(switches if switches and self.rng.random() < SWITCH_CHANCE else kinds)
+        if RotateKey in kinds and self.rng.random() < ROTATION_CHANCE:
+            chosen = RotateKey
         others = [kind for kind in kinds if kind.layer != chosen.layer and not kind.runs_alone]
         if chosen.runs_alone or not others or self.rng.random() > PAIR_CHANCE:
             return [chosen]

@@ -11,12 +11,14 @@ from pathlib import Path
 import msgspec
 
 from tests.chaos.run import VERDICT, print_progress
+from tests.lifetime import markers
 from tests.lifetime.applications import Dying
 from tests.lifetime.checks import LogWatcher, disk_use_is_at_baseline, doctor_is_silent, replicas_agree
 from tests.lifetime.client import Client
 from tests.lifetime.procedures import PROCEDURES, Life
 from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
 from tests.lifetime.procedures.deploy import deploy
+from tests.lifetime.procedures.encryption import adopt_encryption
 from tests.lifetime.procedures.upgrades import upgrade_rolling, upgrade_with_outage
 from tests.lifetime.site import Site
 from tests.lifetime.traffic import Traffic
@@ -53,9 +55,15 @@ class Plan(msgspec.Struct, frozen=True):
             seed, first, https, https or predates_https or rng.random() < 0.3, rng.random() < 0.6, length, (), release
         )
 
+    @property
+    def is_encrypted(self) -> bool:
+        """Odd seeds are, from their start or from their upgrade on."""
+        return self.seed % 2 == 1 and not self.release
+
     def describe(self) -> str:
         tls = "HTTPS" if self.https else "HTTP, a CA" if self.ca else "HTTP, no CA"
-        return f"from {self.first_release or 'new'}, {tls}, {'with' if self.shards else 'no'} shards"
+        storage = "encrypted" if self.is_encrypted else "not encrypted"
+        return f"from {self.first_release or 'new'}, {tls}, {'with' if self.shards else 'no'} shards, {storage}"
 
 
 class Verdict(msgspec.Struct):
@@ -115,6 +123,7 @@ class Run:
     async def _live(self) -> None:
         life, site, plan = self._life, self._life.site, self._plan
         first = RELEASES.get(plan.first_release)
+        site.is_encrypted = plan.is_encrypted and first is None
         await deploy(site, first and checkout(first.name), knows_plain_http=not first or first.rolling_upgrade)
         await life.traffic.create()
         await life.traffic.progress(steps=4)
@@ -123,6 +132,8 @@ class Run:
                 await self._perform(PROCEDURES["enable_shards"].run)
             is_rolling = first.rolling_upgrade and random.Random(f"upgrade/{plan.seed}").random() < 0.7
             await self._perform(upgrade_rolling if is_rolling else upgrade_with_outage)
+            if plan.is_encrypted:
+                await self._perform(adopt_encryption)
         await keep_backups_running(site)
         if plan.shards and not life.has_shards:
             await self._perform(PROCEDURES["enable_shards"].run)
@@ -130,6 +141,7 @@ class Run:
             await self._perform(PROCEDURES[name or self._choose()].run)
         await self._wait_for_maintenance()
         self._report("draining")
+        await markers.remove(life.traffic.client)
         await life.traffic.drain()
         await site.run("trimaran scrub")
         await replicas_agree(site)
@@ -172,6 +184,8 @@ class Run:
         if life.site.is_upgraded:
             await keep_backups_running(life.site)
             await doctor_is_silent(life.site)
+        if life.site.is_encrypted or (life.site.has_newest_features and len(self.verdict.procedures) <= 2):
+            await markers.check(life.traffic.client)
         async with life.traffic.paused():
             pass
 

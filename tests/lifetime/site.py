@@ -44,7 +44,7 @@ class Site:
         self.days = 0
         self.is_upgraded = False
         """Whether the cluster runs the release under test, at its highest level."""
-        self.are_disks_full = False
+        self.are_disks_full = self.is_encrypted = False
         self._named = self._addressed = 0
         self._free_addresses: list[str] = []
         self._sessions: list[aiohttp.ClientSession] = []

@@ -1,6 +1,16 @@
 """The procedures of `docs/operate/`. Each runs the manual's own commands, and waits only for what the manual says."""
 
-from tests.lifetime.procedures import backups, deploy, members, recovery, routine, security, shards, upgrades
+from tests.lifetime.procedures import (
+    backups,
+    deploy,
+    encryption,
+    members,
+    recovery,
+    routine,
+    security,
+    shards,
+    upgrades,
+)
 from tests.lifetime.procedures.life import PROCEDURES, Life
 
 __all__ = [
@@ -8,6 +18,7 @@ __all__ = [
     "Life",
     "backups",
     "deploy",
+    "encryption",
     "members",
     "recovery",
     "routine",

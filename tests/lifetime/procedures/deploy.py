@@ -7,7 +7,7 @@ from tests.chaos.network import HTTP_PORT
 from tests.lifetime.machine import MIB, Machine
 from tests.lifetime.manual import commands
 from tests.lifetime.site import Site
-from tests.releases.checkout import Checkout
+from tests.releases.checkout import WORKING_TREE, Checkout
 
 PAGE = "deploy.md"
 CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
@@ -57,7 +57,8 @@ async def copy_files(site: Site, machine: Machine) -> None:
 async def prepare_cluster(site: Site, init: str = INIT) -> None:
     """Give three new machines the files of a new cluster, and point the clients at them."""
     site.members[:] = machines = [site.new_machine() for _ in range(3)]
-    replacements = {INIT: init.strip().replace(EXAMPLE_NODES, node_list(machines))}
+    flag = " --unencrypted" if site.release is WORKING_TREE and not site.is_encrypted else ""
+    replacements = {INIT: init.strip().replace(EXAMPLE_NODES, node_list(machines) + flag)}
     for number, machine in enumerate(machines, 1):
         replacements |= {f"/n{number}/": f"/{machine.name}/", f"@10.0.0.{number}": f"@{machine.address}"}
     await site.run(CREATE_FILES, replacements)
