@@ -20,6 +20,8 @@ from typing import Any, NamedTuple, NoReturn
 import msgspec
 import structlog
 
+from trimaran.cluster.network.key_password import find_passwords
+
 EXPIRES_SOON_S = 30 * 86400.0
 """How long before a certificate expires the warnings start. It allows for a monthly maintenance cycle."""
 REMIND_S = 86400.0
@@ -28,6 +30,7 @@ REFRESH_S = 5.0
 """Interval at which the files are checked for changes."""
 UNKNOWN_AUTHORITY = "check that both nodes use the same certificate authority or the same seal key"
 """Hint appended to a connection error if the peer's certificate is from an untrusted authority."""
+_HAS_PASSWORD = "is protected by a password, which a node cannot prompt for: remove the password"
 _ROUND_TRIPS_MAX = 4
 """Upper bound on the number of round trips in a handshake."""
 
@@ -44,6 +47,8 @@ class TlsFiles(msgspec.Struct, frozen=True):
     ca: str
     cert: str
     key: str
+    seal_key: str = ""
+    """The path of the seal key from which the password of `key` is derived; empty if it has no password."""
 
 
 class _Loaded(NamedTuple):
@@ -202,12 +207,20 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
         raise TlsError(f"{files.ca} holds no certificate in PEM form") from error
     except OSError as error:
         raise TlsError(f"{files.ca} cannot be read: {error.strerror}") from error
-    load_certificate(context, files.cert, files.key)
+    if not files.seal_key:
+        load_certificate(context, files.cert, files.key)
+        return context
+    for password in find_passwords(files.seal_key):
+        with suppress(OSError):
+            context.load_cert_chain(files.cert, files.key, password)
+            return context
+    # An earlier release wrote the key without a password.
+    load_certificate(context, files.cert, files.key, f"cannot be loaded with the seal key {files.seal_key}")
     return context
 
 
-def load_certificate(context: ssl.SSLContext, cert: str, key: str) -> None:
-    """Load a certificate and its key into `context`. Raises `TlsError`."""
+def load_certificate(context: ssl.SSLContext, cert: str, key: str, if_locked: str = _HAS_PASSWORD) -> None:
+    """Load a certificate and its key into `context`. `if_locked` describes an encrypted key. Raises `TlsError`."""
     for path in (cert, key):
         try:
             open(path, "rb").close()
@@ -215,7 +228,7 @@ def load_certificate(context: ssl.SSLContext, cert: str, key: str) -> None:
             raise TlsError(f"{path} cannot be read: {error.strerror}") from error
 
     def locked() -> NoReturn:
-        raise TlsError(f"{key} is protected by a password, which a node cannot prompt for: remove the password")
+        raise TlsError(f"{key} {if_locked}")
 
     try:
         context.load_cert_chain(cert, key, password=locked)

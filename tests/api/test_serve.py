@@ -11,13 +11,15 @@ import msgspec
 import pytest
 
 from tests.cluster.network.test_tls import shake_hands
-from trimaran.api.access.sealing import SealError, make
+from trimaran.api.access.sealing import SealError, make, read
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.tls import Tls
+from trimaran.cluster.network.key_password import VARIABLE
+from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.network.wire import HEADER, MemberChangeRequest, MemberChangeResponse, control_response_decoder
 from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.replica_process import ReplicaProcess
+from trimaran.node.certificates import issue_from_secret
 from trimaran.node.config import Config, load
 from trimaran.node.serve import _children, _shard_config, check_certificates, is_unsealed, tls_files
 
@@ -80,3 +82,35 @@ def test_startup_with_remote_peers_needs_a_secret(tmp_path: Path) -> None:
     with pytest.raises(SealError, match="create one with `trimaran keys seal-key"):
         check_certificates(config, is_unsealed(config))
     assert not os.listdir(tmp_path)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_derived_key_needs_the_seal_key_which_a_backup_finds(tmp_path: Path, encoding: str) -> None:
+    make(seal := tmp_path / "seal.key")
+    seal.write_text(seal.read_text(), encoding)
+    certified(tmp_path, "n1", seal)
+    password = os.environ.pop(VARIABLE)
+    files = tls_files(load({"data": str(tmp_path / "n1"), "peers": PEERS}))
+    assert "BEGIN ENCRYPTED PRIVATE KEY" in Path(files.key).read_text()
+    assert password not in repr(files), "these are on a command line"
+    Tls(files, "n1")
+    seal.unlink()
+    with pytest.raises(TlsError, match="cannot be loaded with the seal key"):
+        Tls(files, "n1")
+
+
+def test_derived_key_loads_while_the_seal_key_is_lost_and_replaced(tmp_path: Path) -> None:
+    make(seal := tmp_path / "seal.key")
+    running = certified(tmp_path, "n1", seal)
+    seal.unlink()
+    Tls(running._files, "n1")
+    make(seal)
+    Tls(running._files, "n1")
+    issue_from_secret(tmp_path / "n1" / "tls", "n1", read(seal))
+    assert shake_hands(running.server_context(), certified(tmp_path, "n2", seal).client_context())[:2] == ("n2", "n1")
+
+
+def test_derived_key_of_an_earlier_release_loads_without_the_seal_key(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.delenv(VARIABLE, raising=False)
+    issue_from_secret(tmp_path / "tls", "n1", bytes(32), encrypt=False)
+    Tls(tls_files(load({"data": str(tmp_path), "peers": PEERS})), "n1")

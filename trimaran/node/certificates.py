@@ -34,6 +34,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.access.sealing import read as read_seal_key
+from trimaran.cluster.network.key_password import derive_password
 from trimaran.node.errors import CertificateError
 from trimaran.storage.base.private_files import ensure_private_folder, write_atomically
 
@@ -103,10 +104,11 @@ def create_ca(
     return directory / CA_CERT
 
 
-def issue_from_secret(directory: Path, node: str, secret: bytes) -> None:
+def issue_from_secret(directory: Path, node: str, secret: bytes, *, encrypt: bool = True) -> None:
     """Write this node's certificate files to `directory`, signed by a CA that is derived from `secret`.
 
-    Nodes can then authenticate each other by a shared secret without sending it. Raises `CertificateError`.
+    Nodes can then authenticate each other by a shared secret without sending it. If `encrypt`, the node's key gets a
+    password that is derived from the secret too. Raises `CertificateError`.
     """
     # Any 31-byte number is below the order of the curve, and is as hard to guess as the curve is to break.
     number = HKDF(hashes.SHA256(), 31, None, b"trimaran: the authority of nodes that share a seal key").derive(secret)
@@ -114,7 +116,8 @@ def issue_from_secret(directory: Path, node: str, secret: bytes) -> None:
     which = hashlib.sha256(_public(ca_key)).hexdigest()[:8]
     ca = _self_sign(f"Trimaran seal key {which}", ca_key, *ALWAYS)
     key, certificate = _sign(node, [], ca, ca_key, *ALWAYS)
-    _write(directory, {CA_CERT: _pem(ca), NODE_KEY: _pem(key), NODE_CERT: _pem(certificate)}, public=False)
+    key_pem = _pem(key, derive_password(secret) if encrypt else b"")
+    _write(directory, {CA_CERT: _pem(ca), NODE_KEY: key_pem, NODE_CERT: _pem(certificate)}, public=False)
 
 
 def issue(
@@ -327,11 +330,12 @@ def _alternative(host: str) -> x509.GeneralName:
         raise CertificateError(f"--host {host!r} is neither an IP address nor an ASCII host name") from error
 
 
-def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey) -> bytes:
+def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey, password: bytes = b"") -> bytes:
     if isinstance(thing, x509.Certificate):
         return thing.public_bytes(serialization.Encoding.PEM)
     form = serialization.PrivateFormat.PKCS8
-    return thing.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
+    encryption = serialization.BestAvailableEncryption(password) if password else serialization.NoEncryption()
+    return thing.private_bytes(serialization.Encoding.PEM, form, encryption)
 
 
 def _write(directory: Path, contents: dict[str, bytes], *, public: bool = True) -> None:

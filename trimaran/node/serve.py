@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
+from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, make
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
@@ -22,7 +22,7 @@ from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
-from trimaran.node import storage_keys, without_seal_key
+from trimaran.node import derived_tls, storage_keys, without_seal_key
 from trimaran.node.config import TLS_FILES, Config, shard_ports
 from trimaran.node.notify import Notifier
 from trimaran.node.replicas import DataReplicas, replica_child
@@ -74,7 +74,8 @@ def tls_files(config: Config, unsealed: bool = False) -> TlsFiles | None:
     if config.tls_ca is not None:
         return TlsFiles(*(str(getattr(config, name).absolute()) for name in TLS_FILES))
     folder = config.data / (without_seal_key.TLS_FOLDER if unsealed else TLS_FOLDER)
-    return TlsFiles(*(str((folder / name).absolute()) for name in ("ca.crt", "node.crt", "node.key")))
+    ca, cert, key = (str((folder / name).absolute()) for name in ("ca.crt", "node.crt", "node.key"))
+    return TlsFiles(ca, cert, key, "" if unsealed else str(derived_tls.recorded_seal_key(folder) or seal_key(config)))
 
 
 def https(config: Config) -> Certificate | None:
@@ -153,18 +154,17 @@ def check_certificates(config: Config, unsealed: bool = False) -> bytes:
     Returns `GatewayConfig.derived_from`. Raises `TlsError`, `SealError` and `OSError`.
     """
     https(config)
-    files = tls_files(config, unsealed)
-    if files is None:
-        return b""
     derived_from = b""
-    if config.tls_ca is None:
+    if config.raft and unsealed:
         from trimaran.node.certificates import issue_from_secret  # slow to import
 
+        folder = config.data / without_seal_key.TLS_FOLDER
+        issue_from_secret(folder, config.node, without_seal_key.PUBLIC_SECRET, encrypt=False)
+    elif config.raft and config.tls_ca is None:
         warn_if_world_readable(str(seal_key(config)))
-        secret = without_seal_key.PUBLIC_SECRET if unsealed else read(seal_key(config))
-        issue_from_secret(Path(files.key).parent, config.node, secret)
-        derived_from = b"" if unsealed else fingerprint(secret)
-    Tls(files, config.node)
+        derived_from = derived_tls.derive(config.data / TLS_FOLDER, config.node, seal_key(config))
+    if (files := tls_files(config, unsealed)) is not None:
+        Tls(files, config.node)
     return derived_from
 
 

@@ -1,0 +1,32 @@
+"""The password of a node's private key, if its certificate is derived from the seal key."""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import os
+from contextlib import suppress
+from pathlib import Path
+
+VARIABLE = "_TRIMARAN_NODE_KEY_PASSWORD"
+
+
+def derive_password(seal_key: bytes) -> bytes:
+    """Return the password for a seal key. It does not reveal the seal key."""
+    return hmac.digest(seal_key, b"trimaran: the password of a derived node key", "sha256").hex().encode()
+
+
+def share_with_children(seal_key: bytes) -> None:
+    """Let child processes inherit the password, so that they start even if the seal key's file changes or is lost."""
+    os.environ[VARIABLE] = derive_password(seal_key).decode()
+
+
+def find_passwords(seal_key_file: str) -> list[bytes]:
+    """Return the passwords to try: that of the seal key in the file, and the inherited one."""
+    found = []
+    with suppress(OSError, ValueError):
+        # Lenient decoding skips white space, a byte order mark, and the zero bytes of UTF-16 and UTF-32.
+        found.append(derive_password(base64.b64decode(Path(seal_key_file).read_bytes())))
+    if inherited := os.environ.get(VARIABLE):
+        found.append(inherited.encode())
+    return found
