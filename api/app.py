@@ -17,6 +17,7 @@ from trimaran.api.access.authentication import authentication_middleware
 from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
+from trimaran.api.access.signing_keys import SIGNING_KEYS, SigningKeys
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.admin import health
 from trimaran.api.admin.metrics import routes as metrics
@@ -71,7 +72,8 @@ def application(
     app[KEYS] = keys = KeyCache(client, SealFile(settings.seal_key), settings.request_timeout_ms)
     app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
-    app[endpoint.SHARED] = SharedState(client, settings.request_timeout_ms)
+    app[SIGNING_KEYS] = SigningKeys(client, keys.seal_file, settings.request_timeout_ms)
+    app[endpoint.SHARED] = SharedState(client, app[SIGNING_KEYS], settings.request_timeout_ms)
     app[TABLES] = QueueTables()
     app[STUCK] = stuck_cache()
     app[HISTORY] = history = FlowHistory(settings.flow_file)

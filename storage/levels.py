@@ -89,6 +89,8 @@ WORKFLOWS_LEVEL = 9
 """Workflows have a record, and the cluster enqueues their steps (`storage.rules.workflows`)."""
 ENCRYPTION_LEVEL = 9
 """An existing store may be encrypted, because every member can install its snapshots."""
+SEALED_SIGNING_LEVEL = 9
+"""New keys that sign notifications are sealed, and can be rotated (`storage.rules.topics`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

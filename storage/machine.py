@@ -32,7 +32,7 @@ import msgspec
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.levels import STORED_REFUSALS_LEVEL
-from trimaran.storage.operations.aws import CreateSigningKey
+from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.backup import ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
@@ -229,6 +229,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return deactivate(work, operation)
         case RaiseLevel():
             return raise_level(work, operation)
+        case AddSigningKey():
+            return topics.add_signing_key(work, operation)
         case CreateSigningKey():
             return topics.create_signing_key(work, operation)
         case AdoptMigration():

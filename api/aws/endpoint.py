@@ -24,6 +24,7 @@ from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
+from trimaran.api.access.signing import CERTIFICATE_PATH
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.access.submitter import Submitter
 from trimaran.api.aws import protocols, query
@@ -35,7 +36,6 @@ from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect
 from trimaran.api.aws.shapes import Shape
 from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.aws.sns import actions as sns
-from trimaran.api.aws.sns.signing import CERTIFICATE_PATH
 from trimaran.api.aws.sqs import actions as sqs
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.drain import DRAIN
@@ -142,12 +142,12 @@ async def _certificate(request: web.Request) -> web.Response:
     """Serve the certificate at a `SigningCertURL`. It is public, so no authentication is needed."""
     request[ACTION] = "SNS certificate"
     try:
-        signer = await request.app[SHARED].existing_signer()
+        certificate = await request.app[SHARED].signing_keys.certificate(request.path)
     except ClusterError as error:
         return web.Response(status=503, text=f"The cluster is unavailable: {error.detail}.")
-    if signer is None or not request.path.endswith(signer.path):
+    if certificate is None:
         return web.Response(status=404, text="This cluster has no such certificate.")
-    return web.Response(body=signer.certificate, content_type="text/plain")
+    return web.Response(body=certificate, content_type="text/plain")
 
 
 async def _dispatch(

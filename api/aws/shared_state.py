@@ -1,16 +1,14 @@
-"""A gateway's cache of the replicated values that SQS and SNS need. Each value is written once and never changes."""
+"""A gateway's cache of the replicated values that SQS and SNS need."""
 
 from __future__ import annotations
 
-import asyncio
 import math
 import time
 
-from trimaran.api.aws.sns.signing import Signer, generate_key
+from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.aws.sqs.message_ids import MessageIds
-from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
+from trimaran.storage.operations.aws import AwsState, GetAwsState
 
 RECHECK_S = 10.0
 """Interval between queries while the cluster is at level 7. It must be well below `message_ids.SWITCH_DELAY_MS`."""
@@ -19,11 +17,10 @@ RECHECK_S = 10.0
 class SharedState:
     """Fetches the shared values on first use. These queries are the gateway's own, so no access key is checked."""
 
-    def __init__(self, client: ShardRouter, timeout_ms: int) -> None:
+    def __init__(self, client: ShardRouter, signing_keys: SigningKeys, timeout_ms: int) -> None:
         self._client, self._timeout_ms = client, timeout_ms
         self._ids, self._ids_expire_s = MessageIds(None), -math.inf
-        self._signer: Signer | None = None
-        self._generating = asyncio.Lock()
+        self.signing_keys = signing_keys
 
     @property
     def level(self) -> int:
@@ -41,26 +38,6 @@ class SharedState:
         else:
             self._ids_expire_s = max(self._ids_expire_s, now_s + RECHECK_S)
         return self._ids
-
-    async def existing_signer(self) -> Signer | None:
-        """Return the signer, or None if the cluster has no signing key yet. Raises `ClusterError`."""
-        if self._signer is None:
-            state = await self._fetch()
-            if state is not None and state.signing_key is not None:
-                self._signer = await asyncio.to_thread(Signer, state.signing_key)
-        return self._signer
-
-    async def signer(self) -> Signer:
-        """Return the signer, and create the cluster's signing key if there is none. Raises `ClusterError`."""
-        if await self.existing_signer() is None:
-            async with self._generating:
-                if self._signer is None:
-                    key = await asyncio.to_thread(generate_key)
-                    await self._client.submit(CreateSigningKey(key), timeout_ms=self._timeout_ms)
-                    await self.existing_signer()  # another gateway's key may have been stored first
-        if self._signer is None:
-            raise ClusterError("not_done", "the key that signs notifications could not be stored")
-        return self._signer
 
     async def _fetch(self) -> AwsState | None:
         """Query the cluster. Returns None while it is at level 7."""

@@ -1,4 +1,4 @@
-"""Routes that create, list and revoke access keys. A secret is returned only when its key is created."""
+"""Routes that create, list and revoke access keys, and that rotate the SNS signing key."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from aiohttp import web
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.new_keys import new_id, new_secret
 from trimaran.api.access.sealing import SealError
+from trimaran.api.access.signing import certificate_path
+from trimaran.api.access.signing_keys import SIGNING_KEYS
 from trimaran.api.http.fields import Time, describe, text
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import RequestBody, read, respond
@@ -72,6 +74,18 @@ class KeysOut(msgspec.Struct):
     silent: Annotated[list[str], describe("Nodes that could not be asked for last_used. Their uses may be missing.")]
 
 
+class RotationIn(RequestBody):
+    """A rotation of the key that signs SNS notifications."""
+
+    drop_old: Annotated[bool, describe("Stop serving the earlier certificates now, instead of in 24 hours.")] = False
+
+
+class RotationOut(msgspec.Struct):
+    """The new key that signs SNS notifications."""
+
+    certificate_path: Annotated[str, describe("The path at which every node serves its certificate.")]
+
+
 async def create_key(request: web.Request) -> web.Response:
     """Create an access key. The secret is returned only in this response."""
     params = await read(request, KeyIn)
@@ -120,6 +134,14 @@ async def revoke_key(request: web.Request) -> web.Response:
     return web.Response(status=204, headers={"Server": SERVER})
 
 
+async def rotate_signing_key(request: web.Request) -> web.Response:
+    """Replace the key that signs SNS notifications."""
+    params = await read(request, RotationIn)
+    rotation = await request.config_dict[SIGNING_KEYS].rotation(drop_old=params.drop_old)
+    await submit(request, rotation, keyed=False)
+    return respond(request, RotationOut(certificate_path(rotation.certificate)))
+
+
 async def _keys(request: web.Request) -> list[AccessKey]:
     outcome = (await submit(request, ListAccessKeys())).outcome
     return outcome.keys
@@ -142,4 +164,5 @@ ROUTES = (
     Route("POST", "/v1/keys", create_key, Right.ADMINISTER, KeyIn, {201: CreatedKeyOut}, [KEY]),
     Route("GET", "/v1/keys/{key}", get_key, Right.ADMINISTER, None, {200: KeyOut}),
     Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {204: None}, [KEY]),
+    Route("POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}),
 )

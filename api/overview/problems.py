@@ -18,6 +18,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.signing_keys import SIGNING_KEYS
 from trimaran.api.access.submitter import CLIENT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
@@ -262,10 +263,13 @@ async def find_problems(request: web.Request) -> Problems:
         queues = await visible_queues(request)
         stuck = await visible_stuck_work(request, now_ms)
         backup_status = await read_backup_status(request)
+        signing_problems = await request.config_dict[SIGNING_KEYS].problems()
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
     cluster_problems = request.config_dict[CLIENT].problems()
-    problems = Problems([*cluster_problems, *backup_problems(backup_status, now_ms, cluster_problems)])
+    problems = Problems(
+        [*cluster_problems, *signing_problems, *backup_problems(backup_status, now_ms, cluster_problems)]
+    )
     problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
     problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
     found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)

@@ -88,6 +88,11 @@ OPERATOR_EXAMPLES = (
     Example("GET /v1/keys", response={"keys": [_KEY], "silent": []}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),
     Example(f"DELETE /v1/keys/{_KEY_ID}", status=204),
+    Example(
+        "POST /v1/cluster/signing-key",
+        {"drop_old": False},
+        response={"certificate_path": "/SimpleNotificationService-5f0c9a1e7b3d48c2a6e1d07f94b8c352.pem"},
+    ),
     Example("GET /healthz", response={"status": "alive"}),
     Example("GET /readyz", response={"status": "ready"}),
 )

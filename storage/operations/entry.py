@@ -33,7 +33,14 @@ import msgspec
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
-from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
+from trimaran.storage.operations.aws import (
+    AddSigningKey,
+    AwsState,
+    CreateSigningKey,
+    GetAwsState,
+    ListSigningKeys,
+    SigningKeyList,
+)
 from trimaran.storage.operations.backup import BackupOperation, BackupStatus, GetBackupStatus
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.filter_indexes import StepIndexing
@@ -178,6 +185,7 @@ Change = (
     | RaiseLevel
     | AdoptMigration
     | CreateSigningKey
+    | AddSigningKey
     | DeactivateConsumer
     | BackupOperation
     | ShardOperation
@@ -200,6 +208,7 @@ Query = (
     | StuckQuery
     | FindIdempotencyKey
     | GetAwsState
+    | ListSigningKeys
     | GetBackupStatus
     | ShardQuery
     | WorkflowQuery
@@ -240,6 +249,7 @@ Outcome = (
     | CurrentLevel
     | IdempotencyKeyFound
     | AwsState
+    | SigningKeyList
     | BackupStatus
     | ShardOutcome
     | WorkflowUploaded

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import AccessKeyQuery
-from trimaran.storage.operations.aws import GetAwsState
+from trimaran.storage.operations.aws import GetAwsState, ListSigningKeys
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
@@ -33,7 +33,7 @@ from trimaran.storage.queries import (
     topics,
     workflows,
 )
-from trimaran.storage.queries.aws import aws_state
+from trimaran.storage.queries.aws import aws_state, signing_keys
 from trimaran.storage.queries.summary import stored_fingerprint
 from trimaran.storage.work.backup import find_last_backup, find_restore
 
@@ -54,6 +54,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):
         return aws_state(state), b""
+    if isinstance(query, ListSigningKeys):
+        return signing_keys(state), b""
     if isinstance(query, GetBackupStatus):
         return BackupStatus(find_last_backup(state), find_restore(state)), b""
     if isinstance(query, FindIdempotencyKey):

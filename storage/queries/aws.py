@@ -1,11 +1,11 @@
-"""The query for the values that all gateways share to serve SQS and SNS."""
+"""The queries for the values that all gateways share to serve SQS and SNS."""
 
 from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.lookup import find_migration
-from trimaran.storage.operations.aws import AwsState
+from trimaran.storage.operations.aws import AwsState, SigningKeyList
 
 
 def aws_state(state: State) -> AwsState:
@@ -13,3 +13,12 @@ def aws_state(state: State) -> AwsState:
     raised, migration, key = state.get(keys.UPGRADE_TIME_KEY), find_migration(state), state.get(keys.SIGNING_KEY)
     upgraded_ms = keys.read_u64(raised) if raised else migration.adopted_ms if migration else 0
     return AwsState(upgraded_ms, None if key is None else records.decode_signing_key(key))
+
+
+def signing_keys(state: State) -> SigningKeyList:
+    """Read the signing keys. Expired certificates are included until the next key is added."""
+    unsealed, sealed = state.get(keys.SIGNING_KEY), state.get(keys.SEALED_SIGNING_KEYS)
+    return SigningKeyList(
+        records.decode_signing_key(unsealed) if unsealed else None,
+        records.decode_sealed_signing_keys(sealed) if sealed else [],
+    )

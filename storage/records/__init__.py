@@ -63,7 +63,8 @@ types may not, because stores of older releases are decoded with them.
     Vp                   Placement  the names that this shard serves; absent if it has never been split
     Vq                   u64        in a data shard, the version of its copy of the quotas
     W                    Migration  present only in a state that was migrated from store format 2
-    S                    SigningKey the key that signs SNS notifications
+    S                    SigningKey the key that signs SNS notifications, if it was created at level 8
+    Ss                   [SealedSigningKey]  the later signing keys and the replaced certificates, oldest first
 
 A *chunk* is identified by the id of its first message. Message `id` belongs to the chunk with the greatest chunk id ≤
 `id`, at position `id - chunk id`. The chunk's *segments* give the state of its messages. A position that is in no
@@ -203,11 +204,13 @@ from trimaran.storage.records.topics import (
     Placed,
     Routed,
     Routes,
+    SealedSigningKey,
     SigningKey,
     Subscription,
     Topic,
     decode_original,
     decode_routes,
+    decode_sealed_signing_keys,
     decode_signing_key,
     decode_subscription,
     decode_topic,
@@ -252,6 +255,7 @@ __all__ = [
     "Routed",
     "Routes",
     "Schedule",
+    "SealedSigningKey",
     "Segment",
     "Session",
     "Shard",
@@ -282,6 +286,7 @@ __all__ = [
     "decode_restore",
     "decode_routes",
     "decode_schedule",
+    "decode_sealed_signing_keys",
     "decode_session",
     "decode_shard",
     "decode_signing_key",

@@ -85,7 +85,7 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
 
 
 class SigningKey(msgspec.Struct, array_like=True, frozen=True):
-    """The key that signs SNS notifications. From level 8 on."""
+    """The key that signs SNS notifications, as level 8 stores it."""
 
     private_key: bytes
     """PKCS #8 in DER, unencrypted."""
@@ -93,6 +93,22 @@ class SigningKey(msgspec.Struct, array_like=True, frozen=True):
     """X.509 in PEM."""
 
 
+class SealedSigningKey(msgspec.Struct, array_like=True, frozen=True):
+    """A key that signs SNS notifications, or the certificate of a replaced key. From level 9 on."""
+
+    sealed: bytes
+    """The private key, encrypted with a seal key (`api.access.signing`). Empty once the key has been replaced."""
+    certificate: bytes
+    """X.509 in PEM."""
+    expires_ms: int = 0
+    """Cluster time until which the certificate of a replaced key is served."""
+
+    def is_served(self, now_ms: int) -> bool:
+        """Whether consumers can fetch the certificate."""
+        return bool(self.sealed) or now_ms < self.expires_ms
+
+
+decode_sealed_signing_keys = msgspec.msgpack.Decoder(list[SealedSigningKey]).decode
 decode_signing_key = msgspec.msgpack.Decoder(SigningKey).decode
 decode_original = msgspec.msgpack.Decoder(Original).decode
 decode_topic = msgspec.msgpack.Decoder(Topic).decode

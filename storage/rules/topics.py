@@ -5,12 +5,13 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.levels import SEALED_SIGNING_LEVEL
 from trimaran.storage.limits import (
     SUBSCRIPTIONS_MAX,
     TOPIC_LABELS_BYTES_MAX,
     TOPICS_MAX,
 )
-from trimaran.storage.operations.aws import CreateSigningKey
+from trimaran.storage.operations.aws import REPLACED_CERTIFICATE_MS, SIGNING_KEYS_MAX, AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
@@ -168,6 +169,22 @@ def is_compatible(topic: Topic, queue: Queue) -> bool:
 
 def create_signing_key(work: UnitOfWork, operation: CreateSigningKey) -> Done:
     """Store the key if it is the first. Gateways may race to create one, and must all end up with the same."""
-    if work.state.get(keys.SIGNING_KEY) is None:
+    if work.level < SEALED_SIGNING_LEVEL and work.state.get(keys.SIGNING_KEY) is None:
         work.state.put(keys.SIGNING_KEY, records.encode(operation.key))
+    return Done()
+
+
+def add_signing_key(work: UnitOfWork, operation: AddSigningKey) -> Done:
+    """Store a sealed key, and keep, replace or drop the others."""
+    stored = work.state.get(keys.SEALED_SIGNING_KEYS)
+    others = records.decode_sealed_signing_keys(stored) if stored else []
+    if operation.others != "keep":
+        expires_ms = work.now_ms + REPLACED_CERTIFICATE_MS
+        others = [records.SealedSigningKey(b"", key.certificate, key.expires_ms or expires_ms) for key in others]
+        if (unsealed := work.state.get(keys.SIGNING_KEY)) is not None:
+            others.append(records.SealedSigningKey(b"", records.decode_signing_key(unsealed).certificate, expires_ms))
+            work.state.delete(keys.SIGNING_KEY)
+    kept = [] if operation.others == "drop" else [key for key in others if key.is_served(work.now_ms)]
+    kept.append(records.SealedSigningKey(operation.sealed, operation.certificate))
+    work.state.put(keys.SEALED_SIGNING_KEYS, records.encode(kept[-SIGNING_KEYS_MAX:]))
     return Done()

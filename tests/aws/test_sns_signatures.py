@@ -18,7 +18,7 @@ from tests.aws.callers import NEWS, QUEUE, Aws, Caller
 from trimaran.api.access.sealing import make
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.aws import CreateSigningKey
+from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.levels import RaiseLevel
 
 
@@ -60,14 +60,20 @@ async def test_signature_follows_the_topic_version_at_publish_and_verifies(aws):
             await verify(aws.sns.gateway, document | {"Message": "changed"})
 
 
-async def test_signing_key_is_shared_by_racing_gateways_and_by_later_ones(aws):
+async def test_signing_key_is_shared_by_racing_gateways_and_by_later_ones(aws, tmp_path):
+    make(seal := tmp_path / "seal.key")
     await aws.subscribe()
     await aws.sqs("CreateQueue", QueueName="other")
     await aws.subscribe("other")
     await aws.publish()
     client = aws.sns.gateway.client
-    async with gateway(client, public_url="https://mq.example") as second:
-        (one,), (other,) = await asyncio.gather(notifications(aws), notifications(services(second), "other"))
+    async with (
+        gateway(client, seal_key=seal) as first,
+        gateway(client, seal_key=seal, public_url="https://mq.example") as second,
+    ):
+        (one,), (other,) = await asyncio.gather(
+            notifications(services(first)), notifications(services(second), "other")
+        )
     assert one["Signature"] == other["Signature"]
     assert other["SigningCertURL"] == "https://mq.example" + URL(one["SigningCertURL"]).path
     async with gateway(client) as restarted:
@@ -82,7 +88,7 @@ async def test_signing_key_is_not_created_for_raw_messages_or_certificate_reques
     await aws.sqs("SendMessage", QueueUrl="jobs", MessageBody=forged)
     assert await aws.bodies() == [forged, forged]
     assert (await aws.sns.gateway.http.get(f"/SimpleNotificationService-{'0' * 32}.pem")).status == 404
-    assert CreateSigningKey not in map(type, aws.sns.gateway.client.asked)
+    assert {AddSigningKey, CreateSigningKey}.isdisjoint(map(type, aws.sns.gateway.client.asked))
 
 
 async def test_notification_is_unchanged_in_a_dead_letter_queue(aws):

@@ -235,6 +235,8 @@ def test_access_keys_are_created_used_and_revoked(
 ) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     assert "full access" in trimaran("keys")[1]
+    assert "24 hours" in trimaran("keys", "rotate-signing-key")[1]
+    assert "no longer served" in trimaran("keys", "rotate-signing-key", "--drop-old")[1]
     code, out, _ = trimaran("keys", "create", "--role", "admin", "--save", "--note", "mine")
     saved = (tmp_path / "trimaran" / "key").read_text().strip()
     assert (code, saved in out) == (0, True)

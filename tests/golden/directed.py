@@ -26,7 +26,7 @@ from trimaran.storage.operations import (
     search,
     topics,
 )
-from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
+from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, GetAwsState, ListSigningKeys
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish, Target
@@ -94,7 +94,7 @@ def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
-    cases += (_restored_acks, _workers, _workflows, _interrupted_workflows)
+    cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
     return [case().script for case in cases]
 
 
@@ -234,6 +234,19 @@ def _raises() -> Writer:
     log.do(*(CreateSigningKey(records.SigningKey(key, b"certificate")) for key in (bytes(20_000), b"first", b"second")))
     log.do(*(topics.PutTopic("t", labels={"a": text}, expected_labels={"a": ""}) for text in ("first", "second")))
     log.do(AdoptMigration(5), session=0)
+    return log
+
+
+def _signing_keys() -> Writer:
+    log = Writer("signing keys")
+    log.do(CreateSigningKey(records.SigningKey(b"unsealed", b"certificate")))
+    log.do(RaiseLevel(9))
+    log.do(*(AddSigningKey(key, b"certificate") for key in (b"", bytes(20_000), b"first", b"second")))
+    for key in (b"third", b"fourth", b"fifth"):
+        log.do(AddSigningKey(key, key, "replace"))
+        log.after(DAY_MS // 2)
+    log.do(*(AddSigningKey(b"key", b"%d" % number) for number in range(65)))
+    log.do(AddSigningKey(b"last", b"certificate", "drop"))
     return log
 
 
@@ -501,6 +514,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         search.SearchMessages("k", "key"),
         FindIdempotencyKey(b"k" * 16),
         GetAwsState(),
+        ListSigningKeys(),
         backup.GetBackupStatus(),
     )
     yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames())

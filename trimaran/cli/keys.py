@@ -1,4 +1,4 @@
-"""`trimaran keys`: manages access keys and the seal key."""
+"""`trimaran keys`: manages access keys, the seal key and the SNS signing key."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal, TypedDict
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut
+from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut, RotationOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
@@ -209,6 +209,31 @@ def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /
     if not created:
         raise CommandError(f"{file} exists: replacing a seal key would make the existing access keys unusable")
     print_line(f"created {file}: pass it to every node with --seal-key, and keep it secret")
+    return Exit.DONE
+
+
+@keys.command(name="rotate-signing-key")
+def rotate_signing_key(
+    *,
+    drop_old: Annotated[
+        bool, Parameter(help="Stop serving the earlier certificates now. Use it after a leak.")
+    ] = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Replace the key that signs SNS notifications. The old certificate is served for another 24 hours.
+
+    ```
+    trimaran keys rotate-signing-key
+    trimaran keys rotate-signing-key --drop-old
+    ```
+    """
+    response = Client(url).request("POST", "/v1/cluster/signing-key", {"drop_old": drop_old}, returns=RotationOut)
+    if json:
+        print_json(response)
+    else:
+        print_line(f"rotated the signing key: its certificate is at {printable(response['certificate_path'])}")
+        print_line("Earlier certificates are no longer served." if drop_old else "The old one is served for 24 hours.")
     return Exit.DONE
 
 

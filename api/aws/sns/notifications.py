@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from trimaran.api.access.signing import Signer
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.names import is_fifo, subscription_name
-from trimaran.api.aws.sns.signing import Signer
 from trimaran.storage.block import StoredMessage
 
 
@@ -30,7 +30,7 @@ class Notification(NamedTuple):
 
 async def complete(call: Call, notifications: list[Notification]) -> list[StoredMessage]:
     """Return the messages with their signatures and URLs. Raises `ClusterError`."""
-    signer = None if all(is_fifo(each.topic) for each in notifications) else await call.shared.signer()
+    signer = None if all(is_fifo(each.topic) for each in notifications) else await call.shared.signing_keys.signer()
     base = call.base()
     return await asyncio.to_thread(lambda: [_complete(each, signer, base) for each in notifications])
 

@@ -7,7 +7,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import SHARDS_LEVEL
+from trimaran.storage.levels import SEALED_SIGNING_LEVEL, SHARDS_LEVEL
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import DeleteQueue
@@ -94,6 +94,9 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
     if operation.shard != placement.shard:  # this is the new shard, with a copy of its parent's state
         work.state.delete(keys.SHARD_MAP_KEY)
         remove_all_keys(work)
+        if work.level >= SEALED_SIGNING_LEVEL:  # a rotation reaches only shard 0
+            work.state.delete(keys.SIGNING_KEY)
+            work.state.delete(keys.SEALED_SIGNING_KEYS)
         work.shard.given_up = 0  # the parent keeps counting those
     cleanup = placement.cleanup if operation.steps == placement.steps else b""
     return Placement(operation.shard, operation.steps, operation.change, None, cleanup)

@@ -1,6 +1,7 @@
-"""Certificates, access keys and the seal key."""
+"""Certificates, access keys, the seal key and the SNS signing key."""
 
 import asyncio
+import re
 import ssl
 
 from tests.lifetime.machine import Machine
@@ -19,6 +20,7 @@ RETIRE_CA = commands("tls.md", "Rotate the CA", "mv ")
 RESET_ADMIN_KEY = commands("recovery.md", "Lost admin key")
 CREATE_SEAL_KEY = commands("recovery.md", "Lost seal key", "keys seal-key")
 RESET_SEAL_KEY = commands("recovery.md", "Lost seal key", "--seal-key-lost")
+ROTATE_SIGNING_KEY = commands("access-keys.md", "Rotate the SNS signing key")
 follows("tls.md", "Rotate the CA", steps=5)
 follows("recovery.md", "Lost seal key", steps=5)
 
@@ -119,3 +121,23 @@ async def replace_seal_key(life: Life) -> None:
         replaced.unlink()
         await site.ready(*site.members)
         life.backups.clear()
+
+
+@procedure(weight=0.5, applies=lambda life: life.site.has_newest_features)
+async def rotate_signing_key(life: Life) -> None:
+    site = life.site
+
+    async def rotate(flags: str = "") -> str:
+        return re.findall(r"/\S+\.pem", await site.run(f"{ROTATE_SIGNING_KEY.strip()} {flags}"))[0]
+
+    dropped, replaced, current = await rotate(), await rotate("--drop-old"), await rotate()
+
+    async def wrong() -> list[tuple[str, str]]:
+        return [
+            (machine.name, path)
+            for machine in site.members
+            for path, status in ((dropped, 404), (replaced, 200), (current, 200))
+            if (await site.call(machine, "HEAD", path))[0] != status
+        ]
+
+    await until_none(wrong, "the nodes serve the current and the replaced certificate, but not the dropped one")

@@ -12,7 +12,8 @@ import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
-from trimaran.storage.records import SigningKey
+from trimaran.api.access.sealing import Sealer
+from trimaran.storage.records import SealedSigningKey, SigningKey
 
 CERTIFICATE_PATH = re.compile(r"/SimpleNotificationService-[0-9a-f]{32}\.pem\Z")
 """The end of a certificate's path, in the form that AWS uses."""
@@ -37,6 +38,21 @@ def generate_key() -> SigningKey:
     )
 
 
+def certificate_path(certificate: bytes) -> str:
+    """Return a certificate's path. It differs between keys, because consumers cache certificates by URL."""
+    return f"/SimpleNotificationService-{hashlib.sha256(certificate).hexdigest()[:32]}.pem"
+
+
+def seal_private_key(sealer: Sealer, key: SigningKey) -> bytes:
+    """Encrypt a private key. It is bound to its certificate's path, which no access key has as its id."""
+    return sealer.seal(certificate_path(key.certificate), base64.b64encode(key.private_key).decode())
+
+
+def unseal(sealer: Sealer, key: SealedSigningKey) -> SigningKey:
+    """Decrypt a stored key. Raises `SealError`."""
+    return SigningKey(base64.b64decode(sealer.open(certificate_path(key.certificate), key.sealed)), key.certificate)
+
+
 class Signer:
     """Signs notifications with the cluster's key."""
 
@@ -48,9 +64,7 @@ class Signer:
         assert isinstance(private_key, rsa.RSAPrivateKey)
         self._key, self._padding = private_key, padding.PKCS1v15()
         self._hashes = {1: hashes.SHA1(), 2: hashes.SHA256()}
-        self.certificate = key.certificate
-        self.path = f"/SimpleNotificationService-{hashlib.sha256(key.certificate).hexdigest()[:32]}.pem"
-        """The certificate's path. It differs between clusters, because consumers cache certificates by URL."""
+        self.certificate, self.path = key.certificate, certificate_path(key.certificate)
 
     def sign(self, notification: Mapping[str, object], version: int) -> str:
         """Return the `Signature` of a notification for a `SignatureVersion`."""
