@@ -1,7 +1,7 @@
 """Describes what an operation changes, for the audit log.
 
 Every field is listed here by name, so that a new field is not logged by accident. Secrets, the bodies and
-attributes of messages, and redrive filters on these are never logged.
+attributes of messages, and filters, which may quote these or a failure reason, are never logged.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from trimaran.storage.operations.access_keys import (
     ListAccessKeys,
     RevokeAccessKey,
 )
+from trimaran.storage.operations.aws import AddSigningKey
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
@@ -116,7 +117,7 @@ def _old_values(operation: Operation, found: Outcome) -> Values:
         case PutTopic() as put, TopicInfo() as topic:
             return {"fifo": topic.fifo} | _labels({name: topic.labels.get(name, "") for name in put.labels})
         case _, SubscriptionList(subscriptions=[subscription]):
-            return _fields(subscription, _SUBSCRIPTION)
+            return _subscription(subscription)
         case _, RegistrationList(registrations=[registration]):
             return _fields(registration, ("name", "type"))
         case ((PutQuota(quota=Quota(pattern=pattern)) | DeleteQuota(pattern=pattern)), QuotaList() as listed):
@@ -137,13 +138,15 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
         case PutTopic() as topic, _:
             return ({} if topic.when == "there" else {"fifo": topic.fifo}) | _labels(topic.labels)
         case PutSubscription(), _:
-            return _fields(operation, _SUBSCRIPTION)
+            return _subscription(operation)
         case PutRegistration() as registration, _:
             return {"name": registration.name, "type": registration.type_}
         case PutQuota() as quota, _:
             return _fields(quota.quota, _QUOTA)
         case CreateAccessKey(), AccessKeyCreated() as created:
             return _fields(created.key, _KEY)
+        case AddSigningKey() as rotation, _:
+            return {"drop_old": rotation.others == "drop"}
         case ChangeMessage() as change, _:
             given = _fields(change, ("delay_ms", "at_ms", "ttl_ms", "priority"))
             attributes = {} if change.properties is None else {"attributes": _Hidden(change.properties)}
@@ -151,10 +154,10 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
         case StartRedrive() as start, RedriveTask() as task:
             parts = {
                 f"filter.{name}": _Hidden(text)
-                for name in ("attributes", "body")
+                for name in ("dead", "attributes", "body")
                 if (text := getattr(start.filter, name))
             }
-            given = {"to": start.to, "undoes": start.undo, "filter.dead": start.filter.dead, "rate": start.rate}
+            given = {"to": start.to, "undoes": start.undo, "rate": start.rate}
             return {"task": task.redrive.task} | {name: value for name, value in given.items() if value} | parts
         case CancelRedrive(), RedriveTask() as task:
             return {"moved": task.redrive.moved}
@@ -205,6 +208,11 @@ def _settings(settings: QueueSettings) -> Values:
     for name, value in msgspec.structs.asdict(settings).items():
         values |= {f"{name}.{key}": each for key, each in value.items()} if isinstance(value, dict) else {name: value}
     return values
+
+
+def _subscription(source: object) -> Values:
+    values = _fields(source, _SUBSCRIPTION)
+    return values | {"filter": _Hidden(values["filter"])} if values["filter"] else values
 
 
 def _plan(plan: Plan) -> Values:

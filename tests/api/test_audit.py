@@ -159,7 +159,8 @@ async def test_audit_details_cover_all_resources_and_omit_message_content() -> N
         await ask(node, "PUT", "/v1/topics/t", {})
         await send(node, "jobs", "private")
         plan = {"every_ms": 60_000, "queue": "jobs", "message": {"body": "private"}}
-        redrive = {"to": "other", "filter": {"body": {"card": ["private"]}}}
+        redrive = {"to": "other", "filter": {"body": {"card": ["private"]}, "dead": {"reason": ["private"]}}}
+        filtered = {"queue": "other", "filter": {"card": ["private"]}}
         for method, path, document, expected in (
             ("PUT", "/schedules/s", plan, {"every_ms": (None, "60000"), "message": (None, hidden)}),
             ("PUT", "/schedules/s", plan | {"message": {"body": "private 2"}}, {"message": (hidden, hidden)}),
@@ -167,6 +168,7 @@ async def test_audit_details_cover_all_resources_and_omit_message_content() -> N
             ("DELETE", "/schedules/s", None, {"queue": ("jobs", None)}),
             ("PUT", "/topics/t/subscriptions/s", {"queue": "jobs"}, {"queue": (None, "jobs")}),
             ("PUT", "/topics/t/subscriptions/s", {"queue": "other"}, {"queue": ("jobs", "other")}),
+            ("PUT", "/topics/t/subscriptions/s", filtered, {"filter": ("", hidden)}),
             ("DELETE", "/topics/t", None, {"subscriptions": ("1", None)}),
             ("PUT", "/quotas/a*", {"queues": 3}, {"queues": (None, "3")}),
             ("PUT", "/quotas/a*", {"topics": 1}, {"queues": ("3", "0"), "topics": ("0", "1")}),
