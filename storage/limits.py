@@ -414,6 +414,8 @@ WORKFLOW_NAME_BYTES_MAX = 200
 WORKFLOW_RESULT_BYTES_MAX = 1024 * 1024
 """Maximum size of one step's result: that of the largest message."""
 
+WORKFLOW_RESERVED_BYTES_MAX = 2**36
+"""The most that an upload reserves of a quota. It keeps sums of sizes that clients announce within 64 bits."""
 WORKFLOW_QUOTA_FACTOR = 2
 """Results and later steps may fill this multiple of a `stored_bytes` quota. Workflows free their space only by
 finishing, so they must be able to finish when producers have used up the quota.

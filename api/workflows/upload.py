@@ -61,7 +61,7 @@ class _Part(RequestBody, kw_only=True):
     first: Annotated[_Number, describe("The number of nodes that earlier requests have uploaded.")] = 0
     name: _Label = ""
     total_bytes: Annotated[
-        int, msgspec.Meta(ge=0, le=2**50, description="About the size of all messages. Quotas check it at once.")
+        int, msgspec.Meta(ge=0, le=2**50, description="About the size of all messages. Quotas reserve it at once.")
     ] = 0
     timeout_ms: Annotated[
         int, msgspec.Meta(ge=1, le=HOLD_MS_MAX, description="An incomplete workflow waits this long for more nodes.")
@@ -144,7 +144,9 @@ def _refused(refusal: Refused) -> Problem:
         field = _PLACE.format(position=refusal.position)
         problem.document |= {"field": field, "detail": f"{field}: {refusal.detail}."}
     elif refusal.code in (refusals.QUEUE_NOT_FOUND, refusals.QUEUE_FULL):
-        problem.document["detail"] = f"Queue {refusal.queue}: {problem.document['detail']}"
+        problem.document["detail"] = f"{problem.document['detail'].removesuffix('.')} (queue {refusal.queue})."
+    elif refusal.code == refusals.QUOTA_EXCEEDED:
+        problem.document["detail"] += " All steps of the workflow must fit into the rest."
     elif refusal.code == refusals.WORKFLOW_NOT_FOUND:
         problem.document["remedy"] = "Upload it from its first node. An incomplete workflow lasts for timeout_ms."
     return problem

@@ -66,7 +66,7 @@ class Catalog(msgspec.Struct, array_like=True):
     workflows: int = 0
     nodes: int = 0
     bytes: int = 0
-    """With `nodes`, the size of the workflows before the phase `KEPT`."""
+    """With `nodes`, the size of the workflows before the phase `KEPT`. An upload counts as complete."""
     kept_bytes: int = 0
 
 
@@ -100,6 +100,8 @@ class Workflow(msgspec.Struct, array_like=True):
     """When it is deleted, in the phases `UPLOADING` and `KEPT`."""
     due_ms: int = 0
     """The due time of its timer; 0 if it has none."""
+    reserved_bytes: int = 0
+    """The size that quotas count at least while it is uploaded."""
 
     @property
     def kept_bytes(self) -> int:

@@ -194,6 +194,8 @@ class OpenWorkflow:
     def _share(self) -> tuple[int, int, int, int]:
         """Return the workflow's part of the totals in `Catalog`."""
         record = self.record
+        if record.phase is Phase.UPLOADING:
+            return 1, record.size, max(record.bytes, record.reserved_bytes), 0
         if record.phase < Phase.KEPT:
             return 1, record.uploaded, record.bytes, 0
         return (1, 0, 0, record.kept_bytes) if record.phase is Phase.KEPT else (0, 0, 0, 0)

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.client.release.__main__ import HERE
+from tests.processes.nodes import eventually
 from tests.tasks.test_waiting_steps import logged
 from tests.tasks.test_workflows import assert_cleans_up, shop
 from trimaran import APIError, Conflict, Full
@@ -205,3 +206,17 @@ async def test_step_keeps_its_result_while_the_disks_are_full(monkeypatch, caplo
             await client.advance_time(60)
             await logged(caplog, "job 3 of tasks has run, and waits")
         assert (await job.result(20), len(t.runs)) == (7, 3)
+
+
+async def test_late_step_that_can_never_fit_is_named_and_leaves_no_upload(monkeypatch):
+    monkeypatch.setattr(plan, "PART_NODES_MAX", 2)
+    app, t = shop()
+    async with InMemoryCluster(app, worker=False) as client:
+        await client.request("PUT", "/v1/queues/tasks", {"bytes_max": 10_000})
+        with pytest.raises(APIError, match=r"(?s)bytes_max.*node 4 of the workflow: task \S*same in queue tasks"):
+            await app.chain(*[t.same.bind(1)] * 3, t.same.bind("x" * 10_000)).aenqueue()
+
+        async def is_abandoned():
+            return not (await client.request("GET", "/v1/queues/tasks/workflows"))["workflows"]
+
+        await eventually(is_abandoned, "the earlier parts are deleted", 20)

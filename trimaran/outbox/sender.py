@@ -181,6 +181,8 @@ class Sender:
         except APIError as error:
             if error.error_type == "idempotency-mismatch":  # Another release has sent these rows in its own encoding.
                 return
+            if self._has_workflows and (error.status, error.error_type) == (404, "http"):
+                error.remedy = "The node does not know workflows: upgrade all nodes, and finish the upgrade."
             raise
         if self._has_workflows and "uploaded" in (document or {}):
             return

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from trimaran.storage import records
-from trimaran.storage.limits import WORKFLOW_DEPTH_MAX, WORKFLOW_QUEUES_MAX
+from trimaran.storage.limits import (
+    WORKFLOW_DEPTH_MAX,
+    WORKFLOW_QUEUES_MAX,
+    WORKFLOW_QUOTA_FACTOR,
+    WORKFLOW_RESERVED_BYTES_MAX,
+)
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import distinct
 from trimaran.storage.operations.refusals import Refused
@@ -23,6 +28,9 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
     """Store some nodes of a workflow, and start it if they are the last."""
     record = find_workflow(work.state, operation.workflow)
     if (decided := _check_position(record, operation)) is not None:
+        if record is not None and record.phase is Phase.UPLOADING and not isinstance(decided, Refused):
+            with OpenWorkflow(work, record):  # a client gives up by repeating a part with a short timeout
+                record.expires_ms = min(record.expires_ms, work.now_ms + operation.timeout_ms)
         return decided
     count = len(operation.steps)
     block = read_block(bodies, count) if count else ParsedBlock(bodies, (), [], [], 0)
@@ -130,7 +138,11 @@ def _check_steps(operation: UploadWorkflow, queues: dict[str, Queue], block: Par
 
 
 def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue], block: ParsedBlock) -> Refused | None:
-    """Apply backpressure: the first step must fit into its queue, and the nodes into the quotas of all their queues."""
+    """Apply backpressure: the first step must fit into its queue, and the nodes into the quotas of all their queues.
+
+    The first part reserves the whole size, and later parts have the allowance of a running workflow. Otherwise two
+    incomplete uploads could fill a quota, and wait for each other.
+    """
     if not operation.first and block.sizes:
         queue = queues[operation.steps[0].queue]
         if queue.settings.overflow == "reject" and not queue.has_capacity(1, block.sizes[0]):
@@ -143,11 +155,13 @@ def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue]
         sizes[step.queue].append(size)
     needs = {name: (sum(each), len(each)) for name, each in sizes.items()}
     needs[operation.queue] = sum(block.sizes), len(operation.nodes)
-    if not operation.first:  # an upload that stopped halfway would hold the quota until its timeout
+    factor = WORKFLOW_QUOTA_FACTOR if operation.first else 1
+    if not operation.first:
         needs[operation.queue] = max(sum(block.sizes), operation.total_bytes), 1 + operation.nodes[0].descendants
     for name, (size, count) in needs.items():
         more_size, more = work.uncounted_growth(queues[name])
-        if (refused := usage.refuse_bytes(work, name, queues[name].owner, size + more_size, count + more)) is not None:
+        refused = usage.refuse_bytes(work, name, queues[name].owner, size + more_size, count + more, factor=factor)
+        if refused is not None:
             if size + count * usage.message_overhead(work.state, refused.queue) <= refused.limit:
                 return refused
             detail = f"the workflow is larger than the whole stored_bytes quota of {refused.queue}"
@@ -163,4 +177,5 @@ def _create(work: UnitOfWork, operation: UploadWorkflow, queue: Queue) -> OpenWo
     record = Workflow(
         operation.workflow, number, catalog.number, [queue.name], operation.name, size, work.now_ms, steps
     )
+    record.reserved_bytes = min(operation.total_bytes, WORKFLOW_RESERVED_BYTES_MAX) if work.shard.quotas else 0
     return OpenWorkflow(work, record, is_new=True)

@@ -59,6 +59,9 @@ def _add(total: Catalog, record: Workflow) -> None:
     total.workflows += 1
     if record.phase is Phase.KEPT:
         total.kept_bytes += record.bytes + 100 * record.uploaded
+    elif record.phase is Phase.UPLOADING:
+        total.nodes += record.size
+        total.bytes += max(record.bytes, record.reserved_bytes)
     else:
         total.nodes += record.uploaded
         total.bytes += record.bytes

@@ -297,3 +297,23 @@ def test_workflow_messages_and_results_survive_compaction_and_a_snapshot(tmp_pat
             assert shard.body("q", claim.message_id) == body
             assert shard.read(ReadStepInput("q", claim.message_id)) == [6, *[value] * 5, None]
             check_records(shard.store)
+
+
+def test_upload_reserves_its_quota_so_that_two_cannot_block_each_other(shard):
+    shard.do(PutQuota(Quota("*", stored_bytes=100_000)))
+    root = group(*(step("qr"[number % 2], bytes(9000)) for number in range(10)))
+
+    def upload(name, first, **changes):
+        operation, block = upload_of(root, name, first=first, count=1)
+        return shard.do(replace(operation, total_bytes=89_000, **changes), block)
+
+    upload("abandoned", 0)
+    assert upload("w", 0).code == refusals.QUOTA_EXCEEDED
+    upload("abandoned", 0, timeout_ms=1)
+    shard.run_timers(1)
+    assert [upload("w", first).uploaded for first in range(11)] == list(range(1, 12))
+    upload("w", 0, timeout_ms=1)
+    shard.run_timers(1)
+    finish(shard, "q")
+    finish(shard, "r")
+    assert (shard.status(), shard.ask(ListQuotas()).used[0].stored_bytes) == ("succeeded", 0)

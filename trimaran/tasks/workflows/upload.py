@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import re
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import APIError, NotFound, TooLarge
+from trimaran.client.errors import APIError, NotFound, TooLarge, TrimaranError
 from trimaran.tasks.sending import Producer, transact, within_timeout
 from trimaran.tasks.workflows.legacy.planner import first_message
 from trimaran.tasks.workflows.plan import Plan
@@ -18,8 +20,7 @@ log = logging.getLogger("trimaran")
 async def upload(app: Producer, client: AsyncClient, plan: Plan) -> str:
     """Upload a workflow, which starts once it is complete. Returns the id for its handle."""
     try:
-        for part in plan.parts():
-            await within_timeout(app, _upload_part(app, client, plan, part))
+        await _upload_parts(app, client, plan)
     except APIError as rejection:
         if (remedy := _remedy(rejection)) is None:
             raise
@@ -34,6 +35,28 @@ async def upload(app: Producer, client: AsyncClient, plan: Plan) -> str:
         _warn_once(remedy)
         return handle_id
     return plan.handle_id
+
+
+async def _upload_parts(app: Producer, client: AsyncClient, plan: Plan) -> None:
+    stored: dict[str, Any] = {}
+    for part in plan.parts():
+        try:
+            await within_timeout(app, _upload_part(app, client, plan, part))
+        except APIError as rejection:
+            _name_step(rejection, part)
+            if stored:  # The earlier parts would hold their quota for ten minutes.
+                with suppress(TrimaranError):
+                    await within_timeout(app, _upload_part(app, client, plan, stored | {"timeout_ms": 1}))
+            raise
+        stored = part
+
+
+def _name_step(rejection: APIError, part: dict[str, Any]) -> None:
+    """The error gives a position in one request, which the caller has never seen."""
+    if found := re.match(r"\$\.nodes\[(\d+)\]", rejection.problem.get("field", "")):
+        node, number = part["nodes"][int(found[1])], part["first"] + int(found[1])
+        if "message" in node:
+            rejection.add_note(f"That is node {number} of the workflow: task {node['name']} in queue {node['queue']}.")
 
 
 async def _upload_part(app: Producer, client: AsyncClient, plan: Plan, part: dict[str, Any]) -> None:
@@ -55,8 +78,8 @@ def _remedy(rejection: APIError) -> str | None:
     """Return the remedy for a rejection that a workflow without a record may avoid, and None for any other."""
     if rejection.status == 403 or rejection.error_type == "queue-not-found":
         return "Create all queues of the workflow, and allow this access key to send to them"
-    if rejection.error_type == "workflow-invalid":
-        return "Split the workflow, or raise the quota or the queue's bytes_max"
+    if rejection.error_type == "workflow-invalid" and "bytes_max of queue" not in rejection.detail:
+        return "Split the workflow, or raise the quota"
     is_unknown_route = rejection.status == 404 and rejection.error_type != "workflow-not-found"
     if is_unknown_route or rejection.error_type == "upgrade-not-finished":
         return "Upgrade all nodes, and finish the upgrade to level 9"
