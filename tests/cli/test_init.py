@@ -9,7 +9,8 @@ import pytest
 from tests.cli.test_certs import contents, trimaran  # noqa: F401
 from tests.manual.test_command_lines import parse
 from trimaran.node.certificates import describe
-from trimaran.node.config import load, shard_ports
+from trimaran.node.config import ConfigError, load, shard_ports
+from trimaran.storage.base.key_file import read_keys
 
 NODES = ("n1=A.example.", "n2=10.0.0.2", "n3=[2001:DB8:0::3]")
 PEERS = {"n1": "a.example:7800", "n2": "10.0.0.2:7800", "n3": "[2001:db8::3]:7800"}
@@ -148,3 +149,27 @@ def test_init_rejects_bad_input_before_it_writes(run, arguments, said):
     code, _, error = run("init", *arguments.split())
     assert (code in (1, 2), said in error) == (True, True), error
     assert not list(Path().iterdir())
+
+
+def test_init_encrypts_by_default_and_later_nodes_get_the_rotated_key_also_from_a_new_ca(run):
+    assert "If you lose every copy" in run("init", *NODES)[1]
+    assert len({read_keys(path)[0] for path in OUT.rglob("storage.key")}) == 1
+    run("encryption", "new-key", str(OUT / "storage.key"))
+    run("certs", "init", "--dir", "new", "--from", str(OUT))
+    assert run("init", *NODES, "n4=10.0.0.4", "--add", "n4", "--dir", "new")[0] == 0
+    assert read_keys(Path("new/n4/storage.key"))[1:] == read_keys(OUT / "n1/storage.key")
+    (OUT / "storage.key").unlink()
+    assert "cannot read the storage key" in run("init", *NODES, "n5=10.0.0.5", "--add", "n5")[2]
+
+
+@pytest.mark.parametrize("flags", [("--unencrypted",), ("--data", "/srv", "--config-dir", "/srv/etc")])
+def test_init_leaves_an_unencrypted_cluster_as_it_is(run, flags):
+    run("init", *NODES, *flags)
+    assert "will not be encrypted" in run("init", *NODES, "n4=10.0.0.4", "--add", "n4")[1]
+    assert config_of("n1").storage_key is config_of("n4").storage_key is None
+
+
+def test_storage_key_inside_the_data_directory_is_refused_even_through_a_link(tmp_path):
+    (tmp_path / "link").symlink_to(tmp_path / "data/keys")
+    with pytest.raises(ConfigError, match="every copy of the data"):
+        load({"data": str(tmp_path / "data"), "storage_key": str(tmp_path / "link")})

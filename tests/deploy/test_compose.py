@@ -20,6 +20,7 @@ import yaml
 
 from tests.processes.nodes import eventually, free_ports
 from trimaran.node.config import FIELDS, load
+from trimaran.storage.base.key_file import read_keys
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy" / "compose"
@@ -178,3 +179,14 @@ async def test_compose_commands_start_a_cluster_that_passes_its_health_checks(co
         for url in urls:  # all have the same seal key
             async with http.get(f"{url}/v1/keys", headers=key) as answer:
                 assert answer.status == 200
+
+
+def test_compose_override_creates_the_storage_key_once_and_gives_it_to_every_node(tmp_path, monkeypatch) -> None:
+    services = yaml.safe_load((DEPLOY / "encrypted.yaml").read_text())["services"]
+    monkeypatch.setitem(KEYS, "command", services["keys"]["command"])
+    make_key(tmp_path)
+    make_key(tmp_path)
+    for name, service in SERVICES.items():
+        config = load({"node": name}, environment(service) | services[name]["environment"])
+        assert (tmp_path / config.seal_key.relative_to("/keys")).exists()
+        assert len(read_keys(tmp_path / config.storage_key.relative_to("/keys"))) == 1

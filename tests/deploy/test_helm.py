@@ -21,6 +21,7 @@ EVERYTHING = {
     "backup": BACKUP | {"envSecret": "aws", "follow": True},
     "serviceMonitor": {"enabled": True, "keySecret": "monitor", "labels": {"release": "prometheus"}},
     "networkPolicy": {"enabled": True},
+    "storageKey": {"existingSecret": "storage-key"},
     "shardPorts": 4,
     "podLabels": {"team": "a", "app.kubernetes.io/name": "ignored"},
     "tolerations": [{"key": "queues", "operator": "Exists"}],
@@ -157,3 +158,12 @@ def test_chart_rejects_a_release_name_that_is_too_long_for_a_node():
     assert f"StatefulSet/{'a' * 21}-trimaran" in render({}, "a" * 21)
     with pytest.raises(HelmError, match="cannot name nodes"):
         render({}, "a" * 22)
+
+
+def test_chart_gives_the_storage_key_only_to_the_node_and_waits_for_a_conversion(objects):
+    node, backup = pod_of(objects)["spec"]["containers"]
+    (path,) = (mount["mountPath"] for mount in node["volumeMounts"] if mount["name"] == "storage-key")
+    assert f'storage_key = "{path}/storage.key"' in objects["ConfigMap/trimaran"]["data"]["trimaran.toml"]
+    assert "storage-key" not in str(backup)
+    assert node["startupProbe"]["failureThreshold"] * node["startupProbe"]["periodSeconds"] >= 86_400
+    assert "storage_key" not in str(render({"storageKey": None}))

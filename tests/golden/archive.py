@@ -35,5 +35,7 @@ def pack(archive: Path, directory: Path, *names: str) -> None:
 def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
     if member.name.endswith("/tls"):  # certificates expire, and the nodes make new ones
         return None
+    if member.name.endswith(".path"):  # it names a temporary folder
+        return None
     member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
     return member

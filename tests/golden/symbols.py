@@ -162,10 +162,10 @@ def redrive_cause(record: bytes) -> str:
     return records.decode_redrive(record).cause
 
 
-def open_store(node_directory: Path) -> DiskStore:
+def open_store(node_directory: Path, **options) -> DiskStore:
     known = identity.read(node_directory)
     name = identity.store_name(0, known.node, known.cluster)
-    return DiskStore(node_directory / "shard-0", bytes_max=64 << 20, identity=name)
+    return DiskStore(node_directory / "shard-0", bytes_max=64 << 20, identity=name, **options)
 
 
 def limits() -> dict[str, int]:

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import json
+import shutil
+import subprocess
+from contextlib import closing
+from pathlib import Path
 
+import lmdb
 import pytest
 
 from tests.golden import archive, directory, symbols
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import eventually
 
-RELEASED = range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1)
+RELEASED = [*range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1), directory.ENCRYPTED]
 
 
 @pytest.mark.parametrize("level", RELEASED)
@@ -23,8 +28,9 @@ def test_golden_directory_has_a_checkpoint_and_entries_after_it(level, tmp_path)
 @pytest.mark.processes
 @pytest.mark.parametrize("level", RELEASED)
 async def test_golden_directory_delivers_every_message_once(level, tmp_path):
-    cluster = Cluster(tmp_path, 1, directory.OPTIONS)
-    cluster.nodes["n1"].environment |= archive.extract(directory.path_of(level), tmp_path)
+    environment = archive.extract(directory.path_of(level), tmp_path)
+    cluster = directory.node_in(tmp_path)
+    cluster.nodes["n1"].environment |= environment
     expected = json.loads((tmp_path / "expected.json").read_text())
     delivered = {name: [] for name in expected}
     async with cluster:
@@ -42,3 +48,21 @@ async def test_golden_directory_delivers_every_message_once(level, tmp_path):
     assert delivered["ordered"] == expected["ordered"]
     for name, bodies in expected.items():
         assert sorted(delivered[name]) == sorted(bodies)
+
+
+@pytest.mark.skipif(shutil.which("node") is None, reason="the independent implementation needs Node.js")
+def test_independent_implementation_decrypts_the_golden_directory_by_its_documented_format(tmp_path):
+    archive.extract(directory.path_of(directory.ENCRYPTED), tmp_path)
+    store = tmp_path / "n1/shard-0/store"
+    with lmdb.open(str(store / "state"), max_dbs=2) as env:
+        table = env.open_db(b"state")
+        with env.begin() as txn:
+            stored = {key.hex(): value.hex() for key, value in txn.cursor(table)}
+    command = ["node", Path(__file__).with_name("decrypt.mjs"), tmp_path / directory.KEY_FILE, store / "log"]
+    found = json.loads(subprocess.check_output(command, input=json.dumps(stored), text=True, timeout=60))
+    assert (store / f"key-{found['id']}").exists()
+    on_disk = b"".join(path.read_bytes() for path in store.glob("*/*"))
+    for bodies in json.loads((tmp_path / "expected.json").read_text()).values():
+        assert all(body.encode().hex() in found["log"] and body.encode() not in on_disk for body in bodies)
+    with closing(symbols.open_store(tmp_path / "n1", **directory.key_options(tmp_path))) as opened:
+        assert found["state"] == {key.hex(): value.hex() for key, value in opened.scan(b"")} != {}
