@@ -1,6 +1,6 @@
 """Measure the throughput with storage encryption, relative to that without, and the speed of a conversion.
 
-    python -m benchmarks.encryption --rounds 15
+    python -m benchmarks.encryption --rounds 40
 
 Two clusters run side by side, and take turns under the same load: sending a backlog, and then receiving and acking it.
 The result is the median of the rounds' ratios. The exit code is 1 if a target is missed.
@@ -25,8 +25,8 @@ from trimaran.storage.base.key_file import read_keys, write_keys
 
 BATCHES = {"batch": 256, "connections": 8}
 LOADS = {
-    "single messages": (0.95, {"messages": 4_000, "receive_batch": 1, "connections": 64}),
-    "batches of 256": (0.90, {"messages": 50_000, **BATCHES}),
+    "single messages": (0.95, {"messages": 1_500, "receive_batch": 1, "connections": 64}),
+    "batches of 256": (0.90, {"messages": 20_000, **BATCHES}),
 }
 """The lowest allowed ratio, and the load. Bodies have 1 KiB."""
 
@@ -78,7 +78,7 @@ async def measure(directory: Path, rounds: int, backlog: int) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--backlog", type=int, default=1_000_000, help="messages that a node converts; 0 skips that")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="trimaran-encryption-") as directory:

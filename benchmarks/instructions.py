@@ -4,7 +4,8 @@ python -m benchmarks.instructions
 
 Valgrind does the counting, so the results do not depend on machine load. Kernel instructions are not included. The
 gateway gets requests on 64 fake connections, and a fake cluster responds immediately. The state machine applies entries
-to an in-memory store. Each case runs at two lengths, and the difference is counted. This takes several minutes.
+to an in-memory store ("rules"), and with commits to one on disk. Each case runs at two lengths, and the difference is
+counted. This takes several minutes.
 """
 
 from __future__ import annotations
@@ -16,11 +17,15 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
+from contextlib import closing
 from functools import cache
 from math import inf
+from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import patch
 
 import msgspec
 import uvloop
@@ -36,8 +41,10 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.runtime import time_slices
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
+from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.operations.entry import Forget, Operation, Outcome, encode_entry, encode_item
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Delivery, Receive, Received
@@ -46,7 +53,7 @@ from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings
 
 CONNECTIONS = 64
-ROUNDS = {"gateway": (5, 25), "stream": (5, 25), "rules": (20, 70)}
+ROUNDS = {"gateway": (5, 25), "stream": (5, 25), "rules": (20, 70), "disk": (20, 70)}
 """The number of rounds in the short and the long run."""
 BODY = 1024
 TOKEN, MESSAGE_ID, NOW_MS = 1 << 61, 12345, 1_700_000_000_000
@@ -189,10 +196,10 @@ async def run_gateway(kind: str, rounds: int) -> None:
 # --- state machine ---
 
 
-def run_state_machine(batch: int, singles: int, rounds: int) -> None:
+def run_state_machine(batch: int, singles: int, rounds: int, disk: DiskStore | None = None) -> None:
     """Apply a send entry, a receive entry and an ack entry, `rounds` times."""
     gc.disable()  # a full collection in only the longer run would add a tenth to the result
-    store, seq, now_ms = MemoryStore(), 0, NOW_MS
+    store, seq, now_ms = disk or MemoryStore(), 0, NOW_MS
     block = encode_block([(b"x" * BODY, b"")] * batch)
 
     def apply(operations: list[Operation], blocks: bytes = b"") -> machine.EntryResult:
@@ -203,9 +210,12 @@ def run_state_machine(batch: int, singles: int, rounds: int) -> None:
         entry = encode_entry(now_ms, [*items, encode_item(7, 0, Forget(max(1, seq - 200)))])
         index = store.last_index + 1
         store.append(index, 1, entry)
+        if disk is not None:
+            disk.commit()
+            disk.begin()
         return machine.apply(store, index, entry)
 
-    store.begin()  # never committed: the memory store's commit is not state machine work
+    store.begin()  # the memory store's commit is not state machine work
     apply([PutQueue("orders", QueueSettings())])
     for done in range(rounds):
         apply([Send("orders", batch)] * singles, block)
@@ -213,6 +223,17 @@ def run_state_machine(batch: int, singles: int, rounds: int) -> None:
         result = apply([Receive("orders", batch, 0, token) for token in tokens])
         held = [applied.outcome for applied in result.applied if isinstance(applied.outcome, Received)]
         apply([Ack("orders", [Claim(of.token, each.message_id, each.count) for each in of.deliveries]) for of in held])
+
+
+def run_on_disk(batch: int, singles: int, rounds: int) -> None:
+    """The same on a disk store without encryption. Its clock stands still, so it does no periodic work."""
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        patch("time.monotonic", lambda: 0.0),
+        closing(DiskStore(Path(directory), bytes_max=1 << 30)) as store,
+        patch.object(Housekeeping, "step"),
+    ):
+        run_state_machine(batch, singles, rounds, store)
 
 
 # --- counting ---
@@ -241,6 +262,7 @@ def main() -> None:
         "gateway": lambda name, rounds: uvloop.run(run_gateway(name, rounds)),
         "stream": lambda name, rounds: uvloop.run(run_stream(CREDITS[name], rounds)),
         "rules": lambda name, rounds: run_state_machine(*ENTRIES[name], rounds),
+        "disk": lambda name, rounds: run_on_disk(*ENTRIES[name], rounds),
     }
     if len(sys.argv) == 4:
         runs[sys.argv[1]](sys.argv[2], int(sys.argv[3]))
@@ -249,7 +271,8 @@ def main() -> None:
         raise SystemExit("valgrind is not installed. Run: apt-get install valgrind")
     rows = [("gateway", name, count("gateway", name, CONNECTIONS)) for name in REQUESTS]
     rows += [("stream", name, count("stream", name, CONNECTIONS)) for name in CREDITS]
-    rows += [("rules", name, count("rules", name, batch * singles)) for name, (batch, singles) in ENTRIES.items()]
+    for what in ("rules", "disk"):
+        rows += [(what, name, count(what, name, batch * singles)) for name, (batch, singles) in ENTRIES.items()]
     print_table(("component", "case", "instructions"), [(what, name, f"{found:,}") for what, name, found in rows])
 
 
