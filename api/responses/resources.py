@@ -476,3 +476,7 @@ class CreatedKeyOut(TypedDict):
     created: str
     last_used: str | None
     secret: str
+
+
+class RotationOut(TypedDict):
+    certificate_path: str
