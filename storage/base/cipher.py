@@ -11,7 +11,9 @@ from __future__ import annotations
 import hmac
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import count
 from os import urandom
+from struct import Struct
 
 KEY_BYTES = 32
 ID_BYTES = 8
@@ -20,6 +22,7 @@ RECORDS_PER_SALT = 1 << 28
 _SALT_BYTES, _NONCE_BYTES, _TAG_BYTES = 8, 12, 16
 _HEADER_BYTES = _SALT_BYTES + _NONCE_BYTES
 OVERHEAD_BYTES = _HEADER_BYTES + _TAG_BYTES
+_NONCE = Struct(f"{_NONCE_BYTES}s")
 _CACHED_SALTS = 256
 
 
@@ -70,13 +73,25 @@ class Cipher:
         salt = urandom(_SALT_BYTES)
         self._current, self._records_left = (salt, self._for_salt(salt).encrypt), RECORDS_PER_SALT
 
-    def encrypt(self, context: bytes, data: bytes | memoryview) -> bytes:
+    def encrypt(self, context: bytes, data: bytes) -> bytes:
         """Return a record that decrypts only with the same `context`."""
         if self._records_left <= 0:
             self._change_salt()
         self._records_left -= 1
         (salt, encrypt), nonce = self._current, urandom(_NONCE_BYTES)
         return salt + nonce + encrypt(nonce, data, context)
+
+    def encrypt_pages(self, first: int, data: memoryview, page_bytes: int) -> list[bytes]:
+        """Like `encrypt` for each page of `data`, with its number as the context, but with one system call."""
+        starts = range(0, len(data), page_bytes)
+        if self._records_left < len(starts):
+            self._change_salt()
+        self._records_left -= len(starts)
+        (salt, encrypt), nonces = self._current, _NONCE.iter_unpack(urandom(_NONCE_BYTES * len(starts)))
+        return [
+            salt + nonce + encrypt(nonce, data[start : start + page_bytes], number.to_bytes(8))
+            for number, start, (nonce,) in zip(count(first), starts, nonces, strict=False)
+        ]
 
     def decrypt(self, context: bytes, record: bytes) -> bytes | None:
         """Return the data of a record, or None if it fails authentication."""

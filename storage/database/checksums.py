@@ -11,6 +11,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from isal.isal_zlib import crc32
 
@@ -18,6 +19,8 @@ from trimaran.storage.base.cipher import Cipher, id_of
 from trimaran.storage.base.protocols import DamageError
 
 _CRC = struct.Struct("<I")
+_CACHED_RECORDS, _CACHED_BYTES_MAX = 256, 1024
+"""Most records are read several times in a row. The cache is keyed by their stored bytes, so it hides no damage."""
 
 
 def add_checksum(key: bytes, value: bytes) -> bytes:
@@ -56,9 +59,10 @@ def codec_for(state_key: bytes) -> ValueCodec:
     if not state_key:
         return PLAIN
     cipher = Cipher(state_key)
+    cached = lru_cache(_CACHED_RECORDS)(cipher.decrypt)
 
     def decode(key: bytes, stored: memoryview) -> bytes:
-        value = cipher.decrypt(key, bytes(stored))
+        value = (cached if len(stored) <= _CACHED_BYTES_MAX else cipher.decrypt)(key, bytes(stored))
         if value is None:
             raise _mismatch(key)
         return value

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from trimaran.storage.base.cipher import OVERHEAD_BYTES, Cipher, StorageKey
 from trimaran.storage.log.files import File, Files, Folder
-from trimaran.storage.log.format import PAGE_BYTES, UNREADABLE
+from trimaran.storage.log.format import PAGE_BYTES, UNREADABLE, padding
 
 DATA_BYTES = PAGE_BYTES - OVERHEAD_BYTES
 """The size of a page's contents."""
@@ -60,13 +60,9 @@ class EncryptedFile:
     def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], position: int) -> None:
         """Write the buffers at `position`, and fill the rest of their last page with zeros."""
         first, kept = divmod(position, DATA_BYTES)
-        data = b"".join([self.pread(kept, position - kept), *buffers] if kept else buffers)
-        encrypt = self._cipher.encrypt
-        pages = [
-            encrypt(number.to_bytes(8), data[start : start + DATA_BYTES].ljust(DATA_BYTES, b"\0"))
-            for number, start in enumerate(range(0, len(data), DATA_BYTES), first)
-        ]
-        self._file.pwritev(pages, first * PAGE_BYTES)
+        before = self.pread(kept, position - kept) if kept else b""
+        data = b"".join([before, *buffers, padding(kept + sum(map(len, buffers)), DATA_BYTES)])
+        self._file.pwritev(self._cipher.encrypt_pages(first, memoryview(data), DATA_BYTES), first * PAGE_BYTES)
 
     def write_zeros(self, size: int, position: int) -> None:
         """Overwrite whole pages with zeros, which need no encryption."""

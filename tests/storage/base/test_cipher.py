@@ -25,9 +25,10 @@ def test_record_decrypts_only_whole_and_in_its_context(data):
 def test_nonces_never_repeat_and_salts_change_at_their_limit(monkeypatch):
     monkeypatch.setattr(cipher, "RECORDS_PER_SALT", 3)
     writer = Cipher(bytes(32))
-    records = [writer.encrypt(b"", b"same") for _ in range(900)]
+    records = [writer.encrypt((number % 3).to_bytes(8), b"same") for number in range(450)]
+    records += [page for _ in range(150) for page in writer.encrypt_pages(0, memoryview(b"same" * 3), 4)]
     assert (len({each[:8] for each in records}), len({each[8:20] for each in records})) == (300, 900)
-    assert {writer.decrypt(b"", each) for each in records} == {b"same"}
+    assert {writer.decrypt((number % 3).to_bytes(8), each) for number, each in enumerate(records)} == {b"same"}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "latin-1"])
