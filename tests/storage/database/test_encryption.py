@@ -33,7 +33,7 @@ from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.log.encrypted_files import DATA_BYTES
 from trimaran.storage.log.format import HEADER_PAGES, PAGE_BYTES
 
-OLD, NEW = StorageKey(bytes(32)), StorageKey(b"n" * 32)
+OLD, NEW = StorageKey(b"o" * 32), StorageKey(b"n" * 32)
 SECRET = b"confidential"
 SIZES = (0, 1, 100, DATA_BYTES - 1, DATA_BYTES, PAGE_BYTES + 1, 40_000)
 
