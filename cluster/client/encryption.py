@@ -16,7 +16,7 @@ NodeState = Literal["off", "current", "behind", "key-missing", "unknown"]
 
 _RESTART = "Restart the node when trimaran cluster may-stop allows it."
 _COPY = "Give it the same key file as the other nodes, as its storage_key, and keep the key that it uses in that file."
-_KEEP_RUNNING = "Put the key back into its key file. Until then, do not stop any node."
+_KEEP_RUNNING = "Stop no node until the key is back in its file. If no copy of it exists, take a backup now."
 
 
 class Verdict(NamedTuple):
@@ -38,7 +38,8 @@ class Encryption:
         }
         known = [keys for keys in self.nodes.values() if keys is not None]
         replaced = {key for keys in known for key in keys.configured[1:]}
-        current = Counter(key for keys in known for key in keys.configured[:1] or set(keys.stores.values()) if key)
+        current = Counter(key for keys in known for key in keys.configured[:1])
+        current = current or Counter(key for keys in known for key in keys.stores.values() if key)
         self.key_id = max(current, key=lambda key: (key not in replaced, current[key], key), default="")
         """The key that all stores should have: one that no file has replaced, and then the most common."""
         self.verdicts = {name: self._judge(keys) for name, keys in self.nodes.items()}

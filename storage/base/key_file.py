@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from trimaran.storage.base.cipher import KEY_BYTES, StorageKey
+from trimaran.storage.base.cipher import ID_BYTES, KEY_BYTES, StorageKey
 from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.private_files import write_atomically
 
@@ -23,6 +23,8 @@ PREFIX = "trimaran-storage-key-"
 FILE_BYTES_MAX = 1024 * 1024
 
 _KEY = re.compile(f"{PREFIX}([0-9a-f]{{{2 * KEY_BYTES}}})", re.IGNORECASE | re.ASCII)
+_ID_COMMENT = re.compile(rf"#\s*([0-9a-fA-F]{{{2 * ID_BYTES}}})\b")
+"""It serves as a checksum. Otherwise a node would convert its data to a mistyped key, of which no copy exists."""
 _HEADING = "# Storage keys of Trimaran. The first is current. The data cannot be read without its key: keep a copy.\n"
 _REMEDY = "Copy it from another node. If nothing is encrypted yet, create it with trimaran encryption new-key"
 
@@ -49,6 +51,8 @@ def read_keys(path: Path | None) -> list[StorageKey]:
             if (key := _KEY.fullmatch(text)) is None:
                 raise StorageKeyError(f"{path} is not a file of storage keys: line {number} is invalid. {_REMEDY}")
             keys.append(StorageKey(bytes.fromhex(key[1])))
+            if (key_id := _ID_COMMENT.search(line)) and key_id[1].lower() != keys[-1].id:
+                raise StorageKeyError(f"the key in line {number} of {path} does not match its id. {_REMEDY}")
     if not keys:
         raise StorageKeyError(f"{path} contains no storage key. {_REMEDY}")
     return list(dict.fromkeys(keys))

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
 
 from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
@@ -26,7 +27,7 @@ from trimaran.storage.log.format import (
     pad_empty_fragments,
 )
 from trimaran.storage.log.log import DiskLog
-from trimaran.storage.log.segment import UNKNOWN
+from trimaran.storage.log.segment import UNKNOWN, LogSegment
 
 
 class LogEntryRepair:
@@ -37,6 +38,7 @@ class LogEntryRepair:
         self._log, self._state, self._checkpoint = log, state, write_checkpoint
         self._live = CheckpointLiveRanges(state.tables)
         self.salvage = Salvage(log, self._live)
+        self._has_unreadable_page = cache(log.has_unreadable_page)
 
     # --- at startup ---------------------------------------------------------------------------------------------------
 
@@ -114,14 +116,18 @@ class LogEntryRepair:
     def is_salvageable_alone(self, index: int) -> bool:
         """Whether an entry is applied and can be read, so that a replica without peers may salvage it.
 
-        A missing file or a failed read is left to the operator, because the only copy may come back.
+        A missing file or a failed read is left to the operator, because the only copy may come back. An encrypted
+        page that fails authentication will not. It often takes an entry's frame header or fragment table with it.
         """
         if index > self._state.checkpoint.index:
             return False
-        entry = self.damaged_entry(index)
-        return not entry.ranges or (
-            self._is_present(index) and len(self.salvage.read_unverified(entry)) == len(entry.ranges)
-        )
+        if not (entry := self.damaged_entry(index)).ranges:
+            return True
+        is_present, file = self._is_present(index), self._log.file_of(index)
+        if is_present and len(self.salvage.read_unverified(entry)) == len(entry.ranges):
+            return True
+        is_in_file = is_present or (isinstance(file, LogSegment) and index < file.end)
+        return file is not None and is_in_file and self._has_unreadable_page(file.name)
 
     def salvaged_patch(self, damaged_entry: DamagedEntry, copies: list[Patch]) -> Patch | None:
         """Combine the damaged copies of all replicas. Returns None if the entry must not be salvaged now."""

@@ -218,6 +218,11 @@ def padding(end: int, page_bytes: int) -> bytes:
     return _ZEROS[: -end % page_bytes]
 
 
+def is_unreadable(data: memoryview, position: int) -> bool:
+    """Whether the page at `position` has failed authentication."""
+    return bytes(data[position : position + len(UNREADABLE)]) == UNREADABLE
+
+
 def resembles_frame(data: memoryview, position: int, number: int, first: int) -> bool:
     """Whether a frame with this number or first index may have been started at `position`.
 
@@ -226,8 +231,7 @@ def resembles_frame(data: memoryview, position: int, number: int, first: int) ->
     if len(data) < position + _FRAME.size:
         return False
     *_, found_number, found_first, _ = _FRAME.unpack_from(data, position)
-    is_unreadable = bytes(data[position : position + len(UNREADABLE)]) == UNREADABLE
-    return bool(is_unreadable or found_number == number or found_first == first)
+    return bool(is_unreadable(data, position) or found_number == number or found_first == first)
 
 
 def decode_frame(data: memoryview, salt: int, position: int, page_bytes: int) -> Frame | None:

@@ -32,7 +32,7 @@ from trimaran.storage.log.body_export import BodyExport, PartialEntry
 from trimaran.storage.log.body_import import BodyImport, write_compacted
 from trimaran.storage.log.compaction import Compaction
 from trimaran.storage.log.file_index import FileIndex, LogFile
-from trimaran.storage.log.files import Files, disk_bytes
+from trimaran.storage.log.files import Files, disk_bytes, read_whole
 from trimaran.storage.log.format import (
     HEADER_PAGES,
     METADATA_BYTES_MAX,
@@ -43,6 +43,7 @@ from trimaran.storage.log.format import (
     IndexRange,
     SegmentHeader,
     entry_crc,
+    is_unreadable,
 )
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.preallocation import SparePool, is_disk_full
@@ -356,6 +357,18 @@ class DiskLog:
     def files(self) -> list[LogFile]:
         """The files that hold entries. Their `check` method, which may run in the background, verifies them on disk."""
         return list(self._file_index.files)
+
+    def file_of(self, index: int) -> LogFile | None:
+        """Return the file from which the entry at `index` is read, if any."""
+        return self._file_index.find(index)
+
+    def has_unreadable_page(self, name: str) -> bool:
+        """Whether the disk returns a page of this file that fails authentication. It reads the whole file."""
+        try:
+            data = read_whole(self._files, name)
+        except DamageError:
+            return False
+        return any(is_unreadable(data, position) for position in range(0, len(data), self._files.page_bytes))
 
     def is_read_from(self, file: LogFile, index: int) -> bool:
         """Whether the entry at `index` is read from `file`. Other files may hold stale copies."""

@@ -21,7 +21,7 @@ from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.node.certificates import issue_from_secret
 from trimaran.node.config import Config, load
-from trimaran.node.serve import _children, _shard_config, check_certificates, is_unsealed, tls_files
+from trimaran.node.serve import GatewayConfig, _children, _shard_config, check_certificates, is_unsealed, tls_files
 
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
@@ -29,7 +29,7 @@ PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 def shard(config: Config) -> ReplicaConfig:
     """Return the configuration of the node's shard."""
     identity = claim_directory(config.data, config.node, config.members)
-    child, *_ = _children(config, _shard_config(config, identity, False), False, b"")
+    child, *_ = _children(config, _shard_config(config, identity, False), GatewayConfig(0, "", "", 0))
     return msgspec.json.decode(child.argv[-1], type=ReplicaConfig)
 
 

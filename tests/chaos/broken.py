@@ -64,11 +64,12 @@ def no_checksums() -> None:
     from unittest.mock import ANY
 
     from trimaran.storage import block
-    from trimaran.storage.database import lmdb_live_ranges, lmdb_state, lmdb_tables, scrubbing, snapshot_install
+    from trimaran.storage.database import checksums, lmdb_tables, store_directory
     from trimaran.storage.log import compacted_file, segment
 
-    for module in (lmdb_live_ranges, lmdb_state, lmdb_tables, scrubbing, snapshot_install):
-        setattr(module, "check_value", lambda key, stored: bytes(stored[4:]))  # noqa: B010
+    setattr(lmdb_tables, "check_value", lambda key, stored: bytes(stored[4:]))  # noqa: B010
+    setattr(store_directory, "PLAIN", checksums.ValueCodec(checksums.add_checksum, lmdb_tables.check_value))  # noqa: B010
+    setattr(checksums, "PLAIN", store_directory.PLAIN)  # noqa: B010
     setattr(segment, "entry_crc", lambda index, term, payload: ANY)  # noqa: B010
     setattr(compacted_file, "fragment_crc", lambda offset, data: ANY)  # noqa: B010
     setattr(block, "crc32", lambda data, start=0: 0)  # noqa: B010

@@ -130,10 +130,9 @@ def serve(config: Config) -> int:
     except KeyboardInterrupt:
         _log.info("stopped during the conversion, which starts again with the node")
         return 0
-    gateway = GatewayConfig(
-        os.getpid(), socket_path(config), config.to_json().decode(), 0, unsealed, derived_from, None, conversion_error
-    )
-    return asyncio.run(_supervise(config, _shard_config(config, identity, gateway), gateway))
+    shard, settings = _shard_config(config, identity, unsealed), config.to_json().decode()
+    gateway = GatewayConfig(os.getpid(), shard.socket, settings, 0, unsealed, derived_from, None, conversion_error)
+    return asyncio.run(_supervise(config, shard, gateway))
 
 
 async def _supervise(config: Config, shard: ReplicaConfig, gateway: GatewayConfig) -> int:
@@ -203,14 +202,14 @@ def _check_free(flag: str, address: Address) -> None:
         raise OSError(f"{flag} {address}: cannot listen there: {cause}") from error
 
 
-def _shard_config(config: Config, identity: Identity, gateway: GatewayConfig) -> ReplicaConfig:
+def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ReplicaConfig:
     return ReplicaConfig(
         parent=os.getpid(),
         node=config.node,
         cluster=identity.cluster,
         shard=0,
         directory=str(config.data / "shard-0"),
-        socket=gateway.socket,
+        socket=socket_path(config),
         listen=config.raft,
         peers=dict(config.members),
         founders=identity.members,
@@ -223,7 +222,7 @@ def _shard_config(config: Config, identity: Identity, gateway: GatewayConfig) ->
         election_max_ms=config.election_max_ms,
         log_format=config.log_format,
         log_level=config.log_level,
-        tls=tls_files(config, gateway.unsealed),
+        tls=tls_files(config, unsealed),
         auto_finish_upgrade=config.auto_finish_upgrade,
         shard_ports=shard_ports(config),
         storage_key=str(config.storage_key.absolute()) if config.storage_key else "",

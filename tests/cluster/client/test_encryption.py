@@ -43,3 +43,9 @@ def test_rotation_is_complete_only_if_every_node_is_known():
 
 def test_unfinished_upgrade_is_the_first_step():
     assert "upgrade finish" in judged(NodeKeys(["new"], {"s": ""}), level=8).verdicts["n1"].remedy
+
+
+def test_replacement_for_a_lost_key_is_current_from_its_first_node_on():
+    lost = NodeKeys([], {"s": "old"}, file_error="no such file")
+    assert judged(lost, lost, NodeKeys(["new"], {"s": "new"})).verdicts["n3"].state == "current"
+    assert judged(lost).state == "incomplete"

@@ -19,6 +19,7 @@ from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
 from trimaran.storage.database import scrubbing
+from trimaran.storage.database.checksums import ValueCodec, add_checksum
 from trimaran.storage.database.entry_repair import LogEntryRepair
 from trimaran.storage.log import compaction, housekeeping
 from trimaran.storage.log.compacted_file import CompactedFile
@@ -337,7 +338,8 @@ def break_state_check(patch: pytest.MonkeyPatch) -> None:
     def check_value(key: bytes, stored: bytes) -> bytes:
         raise DamageError(f"the value of {key!r} does not match its checksum")
 
-    patch.setattr(scrubbing, "check_value", check_value)
+    records, values = scrubbing._records, ValueCodec(add_checksum, check_value)
+    patch.setattr(scrubbing, "_records", lambda txn, tables, start: records(txn, tables._replace(values=values), start))
     patch.setattr(DiskCluster, "digests", lambda cluster: {(0, b"")})
 
 

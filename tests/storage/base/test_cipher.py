@@ -61,3 +61,10 @@ def test_key_file_is_private_and_keeps_its_mode_and_link(tmp_path):
     write_keys(tmp_path / "link", KEYS)
     assert (read_keys(path), stat.S_IMODE(path.stat().st_mode)) == (KEYS, 0o640)
     assert "aaaa" not in repr(KEYS)
+
+
+def test_mistyped_key_is_refused_before_anything_is_encrypted_with_it(tmp_path):
+    write_keys(path := tmp_path / "keys", KEYS)
+    path.write_text(path.read_text().replace("-6161", "-6162"))
+    with pytest.raises(StorageKeyError, match=r"line 2 .* does not match its id"):
+        read_keys(path)

@@ -179,3 +179,18 @@ def test_snapshot_without_space_for_its_conversion_fails_only_the_transfer(tmp_p
             checked(installer, snapshot.applied)
         assert not store.is_stopped
     assert not list(tmp_path.glob("b/store/state/incoming*"))
+
+
+def test_only_replica_may_salvage_an_unreadable_frame_but_not_a_missing_file(tmp_path):
+    with closing(opened(tmp_path, keys=[OLD])) as store:
+        for index in (1, 2, 3):
+            with tick(store):
+                store.append(index, 1, body(SECRET))
+                add_chunk(store, index, len(SECRET))
+                store.set_applied(index, 1)
+    flip(path := min(tmp_path.glob("store/log/*.log")), (HEADER_PAGES + 1) * PAGE_BYTES + 2000)
+    with closing(opened(tmp_path, keys=[OLD])) as store:
+        assert (store.damage.entries, store.repair.is_salvageable_alone(store.damage)) == ({2}, True)
+    path.unlink()
+    with closing(opened(tmp_path, keys=[OLD])) as store:
+        assert not store.repair.is_salvageable_alone(store.damage)

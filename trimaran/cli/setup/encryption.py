@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -34,6 +35,9 @@ trimaran encryption new-key storage.key
 trimaran encryption status
 ```
 """
+
+FIRST_REPORT_S, POLL_S = 3.0, 0.2
+"""A node that has just become ready takes about a second to report its keys."""
 
 encryption = App(name="encryption", help=HELP)
 
@@ -118,7 +122,12 @@ def remove_old_keys(file: KeyFile, /, *, url: Url = DEFAULT_URL, json: Json = Fa
 
 
 def _fetch(url: str) -> EncryptionOut:
-    return Client(url).request("GET", "/v1/cluster/encryption", returns=EncryptionOut)
+    client, deadline_s = Client(url), time.monotonic() + FIRST_REPORT_S
+    while True:
+        found = client.request("GET", "/v1/cluster/encryption", returns=EncryptionOut)
+        if time.monotonic() > deadline_s or all(each["state"] != "unknown" for each in found["nodes"]):
+            return found
+        time.sleep(POLL_S)
 
 
 def _row(node: NodeEncryptionOut, key_id: str) -> tuple[str, str, str, str]:
