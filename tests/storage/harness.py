@@ -24,7 +24,8 @@ from trimaran.storage.records import BlockSlice, Chunk, Segment
 _Store = TypeVar("_Store", bound=Store)
 _Work = TypeVar("_Work", Snapshot, BackgroundRead, BodyReader)
 
-KINDS = ("memory", "disk", "encrypted")
+KINDS = ("memory", "disk")
+ALL_KINDS = (*KINDS, "encrypted")
 CHUNK_BYTES = 10_000
 
 

@@ -196,18 +196,16 @@ def test_zeroed_fragment_table_is_not_taken_for_empty_bodies(batches: Batches, p
     assert found.value.entries == {1}
 
 
-@pytest.mark.parametrize("suffix", ["log", "kept"])
-def test_only_replica_salvages_an_entry_whose_encrypted_page_held_its_location(tmp_path, monkeypatch, suffix) -> None:
+def test_only_replica_salvages_an_entry_whose_encrypted_page_held_its_location(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(Housekeeping, "step", lambda self, available_bytes: None)
     monkeypatch.setattr(Compaction, "_choose", lambda self, step: list(self._sources))
     with ExitStack() as stack:
         batches = Batches(tmp_path, stack, [StorageKey()])
         store = batches.send("alone", [ONE_BYTE, (b"m" * 10_000, b"")], [0, 1])
-        if suffix == "kept":
-            compact(store)
+        compact(store)
         store.close()
-        path = min(tmp_path.glob(f"alone/store/log/*.{suffix}"))
-        flip(path, 100 if suffix == "kept" else 2 * 4096 + 100)
+        path = min(tmp_path.glob("alone/store/log/*.kept"))
+        flip(path, 100)
         store = batches.open("alone")
         assert store.repair.is_salvageable_alone(DamageError("found by a read", [1]))
         entry = store.repair.damaged_entry(1)

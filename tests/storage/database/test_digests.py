@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.harness import KINDS, Place, add_chunk, body, finished, tick
+from tests.storage.harness import ALL_KINDS, Place, add_chunk, body, finished, tick
 from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.digests import STEP_RECORDS, Span, SpanDigest
 from trimaran.storage.base.protocols import DamageError, Store
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=ALL_KINDS)
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
     place = Place(request.param, tmp_path / "a")
     yield place
@@ -40,7 +40,7 @@ def fill(store: Store, message: bytes = b"body") -> None:
 
 def test_digest_is_equal_on_both_stores(tmp_path: Path) -> None:
     found = []
-    for kind in KINDS:
+    for kind in ALL_KINDS:
         place = Place(kind, tmp_path / kind)
         fill(place.store)
         found.append(digest(place.store))

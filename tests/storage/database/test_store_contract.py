@@ -10,7 +10,7 @@ from time import monotonic
 import pytest
 
 from tests.storage.harness import (
-    KINDS,
+    ALL_KINDS,
     Place,
     add_chunk,
     body,
@@ -30,7 +30,7 @@ from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, LogEntry, StorageFailure, Store
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=ALL_KINDS)
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
     place = Place(request.param, tmp_path / "a", lags=True)
     yield place
@@ -527,7 +527,7 @@ def test_store_must_be_reopened_after_a_snapshot_install(place: Place, other: Pl
 # --- disk space -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", ALL_KINDS)
 def test_full_store_is_emptied_and_filled_again(kind: str) -> None:
     """Sends stop at the reserve, acks always fit, and the space is reclaimed however scattered the messages are."""
     directory = quick_directory()
@@ -564,7 +564,7 @@ def test_full_store_is_emptied_and_filled_again(kind: str) -> None:
     directory.cleanup()
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", ALL_KINDS)
 def test_empty_body_far_from_its_row_survives_a_snapshot(kind: str, tmp_path: Path) -> None:
     source, target = Place(kind, tmp_path / "source"), Place(kind, tmp_path / "target")
     payload = body(bytes(10_000))

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from tests.storage.harness import (
-    KINDS,
+    ALL_KINDS,
     Place,
     add_chunk,
     body,
@@ -49,7 +49,7 @@ class StorePairs(RuleBasedStateMachine):
     def begin_life(self) -> None:
         self.temporary = quick_directory()
         self.replicas = [
-            [Place(kind, Path(self.temporary.name) / f"{name}-{kind}", BYTES_MAX, lags=True) for kind in KINDS]
+            [Place(kind, Path(self.temporary.name) / f"{name}-{kind}", BYTES_MAX, lags=True) for kind in ALL_KINDS]
             for name in "ab"
         ]
         self.history: list[tuple[int, bytes, Effect]] = []
