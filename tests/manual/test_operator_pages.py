@@ -109,6 +109,7 @@ def manage_access_keys(site: Site) -> None:
     assert "billing" in listed
     assert site.placeholders[KEY_ID] not in site.run("trimaran keys list")
     assert '"orders"' in site.run(page.take("Authenticate"))
+    assert "rotated" in site.run(page.take("Rotate the SNS"))
     assert not page.unused
 
 

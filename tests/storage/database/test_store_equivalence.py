@@ -142,8 +142,10 @@ class StorePairs(RuleBasedStateMachine):
     def look(self, replica: int, prefix: bytes, rest: bytes) -> None:
         self.both(replica, "first", prefix, rest)
         self.both(replica, "floor", prefix, rest)
-        for one, other in zip(*(place.store.scan(prefix, rest) for place in self.replicas[replica]), strict=True):
-            assert one == other
+        for memory, disk, encrypted in zip(
+            *(place.store.scan(prefix, rest) for place in self.replicas[replica]), strict=True
+        ):
+            assert memory == disk == encrypted
 
     # --- commits and restarts -----------------------------------------------------------------------------------------
 
