@@ -45,7 +45,7 @@ def test_digest_is_equal_on_both_stores(tmp_path: Path) -> None:
         fill(place.store)
         found.append(digest(place.store))
         place.close()
-    assert found[0] == found[1]
+    assert found[0] == found[1] == found[2]
     assert found[0].applied == (2, 1)
     assert found[0].records == STEP_RECORDS + 12
 

@@ -56,7 +56,7 @@ class StorePairs(RuleBasedStateMachine):
         """Term, payload and effect of each committed entry."""
         self.term = 1
         for replica in (0, 1):
-            self.both(replica, "begin")
+            self.on_all(replica, "begin")
 
     def teardown(self) -> None:
         for place in [place for places in getattr(self, "replicas", []) for place in places]:
@@ -67,10 +67,10 @@ class StorePairs(RuleBasedStateMachine):
     def memory(self, replica: int) -> Store:
         return self.replicas[replica][0].store
 
-    def both(self, replica: int, name: str, *arguments: object) -> object:
-        """Call a method on both stores of a replica, and check that the results are equal."""
+    def on_all(self, replica: int, name: str, *arguments: object) -> object:
+        """Call a method on all stores of a replica, and check that the results are equal."""
         answers = [getattr(place.store, name)(*arguments) for place in self.replicas[replica]]
-        assert answers[0] == answers[1], (name, arguments)
+        assert answers[0] == answers[1] == answers[2], (name, arguments)
         return answers[0]
 
     # --- the committed history ----------------------------------------------------------------------------------------
@@ -109,9 +109,9 @@ class StorePairs(RuleBasedStateMachine):
         for index in range(store.applied[0] + 1, min(store.applied[0] + entries, len(self.history)) + 1):
             term, payload, _ = self.history[index - 1]
             if index <= store.last_index and store.term(index) != term:
-                self.both(replica, "truncate", index)
+                self.on_all(replica, "truncate", index)
             if index > store.last_index:
-                self.both(replica, "append", index, term, payload)
+                self.on_all(replica, "append", index, term, payload)
         for index in range(store.applied[0] + 1, min(store.applied[0] + applied, store.last_index) + 1):
             if index > len(self.history) or store.term(index) != self.history[index - 1][0]:
                 break
@@ -123,25 +123,25 @@ class StorePairs(RuleBasedStateMachine):
     def disagree(self, replica: int, size: int) -> None:
         """Append an entry that will never be committed."""
         self.term += 2
-        self.both(replica, "append", self.memory(replica).last_index + 1, self.term - 1, bytes(size))
+        self.on_all(replica, "append", self.memory(replica).last_index + 1, self.term - 1, bytes(size))
 
     @rule(replica=REPLICAS, above=WIDE)
     def truncate(self, replica: int, above: int) -> None:
-        self.both(replica, "truncate", self.memory(replica).applied[0] + 1 + above)
+        self.on_all(replica, "truncate", self.memory(replica).applied[0] + 1 + above)
 
     @rule(replica=REPLICAS, index=WIDE)
     def keep_from(self, replica: int, index: int) -> None:
-        self.both(replica, "keep_from", min(index, self.memory(replica).applied[0]))
+        self.on_all(replica, "keep_from", min(index, self.memory(replica).applied[0]))
 
     @rule(replica=REPLICAS, name=st.sampled_from(["hard", "born"]), value=st.binary(max_size=6))
     def set_meta(self, replica: int, name: str, value: bytes) -> None:
-        self.both(replica, "set_meta", name, value)
-        self.both(replica, "meta", name)
+        self.on_all(replica, "set_meta", name, value)
+        self.on_all(replica, "meta", name)
 
     @rule(replica=REPLICAS, prefix=PARTS, rest=PARTS)
     def look(self, replica: int, prefix: bytes, rest: bytes) -> None:
-        self.both(replica, "first", prefix, rest)
-        self.both(replica, "floor", prefix, rest)
+        self.on_all(replica, "first", prefix, rest)
+        self.on_all(replica, "floor", prefix, rest)
         for memory, disk, encrypted in zip(
             *(place.store.scan(prefix, rest) for place in self.replicas[replica]), strict=True
         ):
@@ -152,10 +152,10 @@ class StorePairs(RuleBasedStateMachine):
     @rule(replica=REPLICAS, saves=st.booleans())
     def commit(self, replica: int, saves: bool) -> None:
         if saves:
-            self.both(replica, "request_checkpoint")
-        self.both(replica, "commit")
+            self.on_all(replica, "request_checkpoint")
+        self.on_all(replica, "commit")
         self.same(replica)
-        self.both(replica, "begin")
+        self.on_all(replica, "begin")
 
     @rule(replica=REPLICAS, planned=st.booleans())
     def crash(self, replica: int, planned: bool) -> None:
@@ -165,7 +165,7 @@ class StorePairs(RuleBasedStateMachine):
             else:
                 place.crash()
         self.same(replica)
-        self.both(replica, "begin")
+        self.on_all(replica, "begin")
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -175,14 +175,14 @@ class StorePairs(RuleBasedStateMachine):
         kind.
         """
         for replica in (0, 1):
-            self.both(replica, "commit")
+            self.on_all(replica, "commit")
         behind = int(self.memory(0).checkpoint_index > self.memory(1).checkpoint_index)
         yield behind, list(zip(self.replicas[behind], self.replicas[1 - behind], strict=True))
         for replica in (0, 1):
             self.same(replica)
-            self.both(replica, "begin")
+            self.on_all(replica, "begin")
 
-    @rule(upto=WIDE, size=SIZES)
+    @rule(upto=WIDE, size=SIZES.map(lambda size: size + 1))  # a batch of zero bytes makes no progress
     def take_some(self, upto: int, size: int) -> None:
         """Receiving any amount of bodies without a snapshot changes nothing."""
         with self.between_ticks() as (_, pairs):
@@ -220,7 +220,7 @@ class StorePairs(RuleBasedStateMachine):
         stores = [place.store for place in self.replicas[replica]]
         since = max(store.first_index for store in stores)  # a crash may restore an earlier first_index
         seen = [dump(store, since) for store in stores]
-        assert seen[0] == seen[1]
+        assert seen[0] == seen[1] == seen[2]
         assert all(self.history[index - 1][1][12:].endswith(data) for index, data in seen[0]["kept"].items())
 
     @invariant()
