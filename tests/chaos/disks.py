@@ -75,12 +75,12 @@ class Disk:
         self.image.unlink()
 
     def fill(self, leave_bytes: int) -> None:
-        """Fill the disk until only `leave_bytes` are free."""
+        """Fill the disk until only `leave_bytes` are free. Another call takes the space that was freed since."""
         found = os.statvfs(self.place)
         size = found.f_bavail * found.f_frsize - leave_bytes
         if size > 0:
-            with self.ballast.open("wb") as ballast:
-                os.posix_fallocate(ballast.fileno(), 0, size)
+            with self.ballast.open("ab") as ballast:
+                os.posix_fallocate(ballast.fileno(), ballast.tell(), size)
 
     def empty(self) -> None:
         """Delete the file that `fill` created."""

@@ -37,10 +37,11 @@ async def doctor_is_silent(site: Site) -> None:
     await until_none(problems, "doctor reports no problem on any node")
 
 
-async def doctor_reports(site: Site, machine: Machine, pattern: str) -> None:
+async def doctor_reports(site: Site, machine: Machine, pattern: str, before_each=lambda: None) -> None:
     """Wait until `trimaran doctor` on one node fails with a text that matches `pattern`."""
 
     async def other_output() -> str:
+        before_each()
         output = await site.run(f"trimaran doctor --url {site.url(machine)}", codes=range(256))
         return "" if re.search(pattern, output, re.DOTALL) else output or "no output"
 

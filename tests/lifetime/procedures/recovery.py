@@ -104,9 +104,12 @@ async def fill_disks(life: Life) -> None:
     """Other files fill all disks into the reserve, until the operator deletes them."""
     site = life.site
     site.are_disks_full = True
-    for machine in site.members:
-        machine.disk.fill(leave_bytes=4 * MIB)
-    await doctor_reports(site, site.members[0], r"critical: .*the disk is full")
+
+    def fill() -> None:  # repeatedly, because the nodes free space by deleting the log that they kept for their peers
+        for machine in site.members:
+            machine.disk.fill(leave_bytes=4 * MIB)
+
+    await doctor_reports(site, site.members[0], r"critical: .*the disk is full", before_each=fill)
     for machine in site.members:
         machine.disk.empty()
     await life.traffic.progress()
