@@ -26,6 +26,8 @@ RESTORE_KEY = b"Vr"
 PLACEMENT_KEY = b"Vp"
 SHARD_MAP_KEY = b"Vm"
 QUOTAS_VERSION_KEY = b"Vq"
+PUSH_VERSION_KEY = b"Vg"
+PUSH_TARGETS = b"Vh"
 SIGNING_KEY = b"S"
 SEALED_SIGNING_KEYS = b"Ss"
 LINKS = b"J"
@@ -141,6 +143,11 @@ def reserved_name_key(name: str) -> bytes:
 def activity_key(name: str) -> bytes:
     """Key of the activity record of a queue that is deleted when unused."""
     return b"X" + name.encode()
+
+
+def push_target_key(name: str) -> bytes:
+    """Key of a queue's push target."""
+    return PUSH_TARGETS + name.encode()
 
 
 def queue_key(number: int) -> bytes:

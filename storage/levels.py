@@ -91,6 +91,8 @@ ENCRYPTION_LEVEL = 9
 """An existing store may be encrypted, because every member can install its snapshots."""
 SEALED_SIGNING_LEVEL = 9
 """New keys that sign notifications are sealed, and can be rotated (`storage.rules.topics`)."""
+PUSH_LEVEL = 9
+"""Push targets, the receives of pushers, and subscription queues (`storage.rules.push`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

@@ -460,6 +460,21 @@ ACCESS_NOTE_BYTES_MAX = 128
 ACCESS_SEALED_BYTES_MAX = 256
 """Maximum size of a sealed secret: several times the size that gateways produce."""
 
+PUSH_TIMEOUT_MS_MIN = 100
+"""Shortest timeout of a push request."""
+
+PUSH_TIMEOUT_MS_MAX = 30 * 60 * 1000
+"""Longest timeout of a push request. After a crash, its message is not delivered again for that long."""
+
+PUSH_CONCURRENCY_MAX = 500
+"""Maximum requests in flight to one push target."""
+
+PUSH_PAUSE_MS_MAX = 60 * 60 * 1000
+"""Longest pause that an endpoint can ask for with Retry-After."""
+
+PUSH_ENDPOINT_BYTES_MAX = 32 * 1024
+"""Maximum stored size of the URL, the headers and the secrets of a push target."""
+
 
 def fits(text: str, bytes_max: int) -> bool:
     """Whether the UTF-8 form of `text` fits. A character takes at most four bytes, so short text needs no encoding."""

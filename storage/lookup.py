@@ -11,6 +11,7 @@ from trimaran.storage.block import GarbledMessage, StoredMessage
 from trimaran.storage.bodies import read_block
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
+from trimaran.storage.records.push import PushTarget, decode_push_target
 from trimaran.storage.work.segments import slice_blocks
 
 
@@ -111,3 +112,9 @@ def find_migration(state: State) -> records.Migration | None:
     """Read the record of a migration from store format 2, if the state has one."""
     found = state.get(keys.MIGRATION_KEY)
     return None if found is None else records.decode_migration(found)
+
+
+def find_push_target(state: State, queue: str) -> PushTarget | None:
+    """Read the push target of a queue, if it has one."""
+    found = state.get(keys.push_target_key(queue))
+    return None if found is None else decode_push_target(found)

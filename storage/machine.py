@@ -51,6 +51,7 @@ from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import AdoptMigration, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
 from trimaran.storage.operations.publish import Publish
+from trimaran.storage.operations.push.commands import PushOperation, ReportPushHealth
 from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
@@ -94,6 +95,7 @@ from trimaran.storage.rules import (
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
+from trimaran.storage.rules.push import targets as push_targets
 from trimaran.storage.rules.receive import deactivate, receive
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import settle
@@ -227,6 +229,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return step_indexing(work, operation)
         case DeactivateConsumer():
             return deactivate(work, operation)
+        case ReportPushHealth():
+            return push_targets.apply(work, operation)
         case RaiseLevel():
             return raise_level(work, operation)
         case AddSigningKey():
@@ -267,6 +271,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return registrations.apply(work, operation)
     if isinstance(operation, QuotaOperation):
         return quotas.apply(work, operation)
+    if isinstance(operation, PushOperation):
+        return push_targets.apply(work, operation)
     return access_keys.apply(work, operation)
 
 

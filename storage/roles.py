@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, ACCESS_KEYS_MAX, ACCESS_PATTERN_STARS_MAX
+from trimaran.storage.subscription_queues import MARK, matched_name
 
 ADMIN = "admin"
 READ_ONLY_ROLES = ("monitor", "viewer")
@@ -30,6 +31,7 @@ def is_pattern(text: str) -> bool:
 
 def matches(pattern: str, name: str) -> bool:
     """Whether a pattern matches a name. The match never backtracks."""
+    name = matched_name(name)
     first, *others = pattern.split("*")
     if not others:
         return name == pattern
@@ -46,7 +48,8 @@ def matches(pattern: str, name: str) -> bool:
 
 def matcher(patterns: Sequence[str]) -> Callable[[str], object]:
     """Return a fast predicate for whether any of the patterns matches a name. With no patterns, every name matches."""
-    return _compile(tuple(patterns or [ALL_QUEUES])).match
+    match = _compile(tuple(patterns or [ALL_QUEUES])).match
+    return lambda name: match(matched_name(name) if MARK in name else name)
 
 
 @lru_cache(maxsize=ACCESS_KEYS_MAX)

@@ -147,7 +147,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     history_ms: how long the full history of a message is kept after the message is removed. With 0, only events that
     explain failures are recorded, and they are kept for a day after a message that ended without an ack.
     delete_unused_after_ms: delete the queue and its messages after this long without a send, a receive, a subscription,
-    or a leased or delayed message. With 0, the queue is never deleted.
+    a push target, or a leased or delayed message. With 0, the queue is never deleted.
     paused: deliver no messages. Sends, acks and retention are not affected. Replacing all settings with PUT does not
     end a pause.
     """

@@ -69,6 +69,7 @@ class Call:
     - `fingerprint` is a digest of the request.
     - `pauses` is whether SQS's 60-second waits apply to purging a queue and to recreating a deleted one.
     - `location` is the region and account that the request was signed for.
+    - `is_for_dotnet` is whether notifications take the form that the .NET SDK can parse.
     """
 
     submit: Submit
@@ -83,6 +84,7 @@ class Call:
     fingerprint: bytes = b""
     pauses: bool = True
     location: Location = DEFAULT_LOCATION
+    is_for_dotnet: bool = False
 
     async def do(
         self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
@@ -141,6 +143,7 @@ _NON_SQS_REFUSALS = (
     refusals.MEMBERS_NOT_READY,
     refusals.NOT_A_DEAD_LETTER,
     refusals.RETRY_FORBIDDEN,
+    *(refusals.PUSH_TARGET_NOT_FOUND, refusals.PUSH_TARGET_CHANGED, refusals.MANAGED_BY_SNS),
     refusals.WORKFLOW_NOT_FOUND,
     refusals.WORKFLOW_EXISTS,
     refusals.WORKFLOW_INVALID,

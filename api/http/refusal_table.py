@@ -69,6 +69,13 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.WORKFLOW_INVALID: (400, "The workflow cannot be accepted", "Correct or split it, or raise the limit."),
     refusals.WORKFLOW_CANCELLED: (409, "The step's workflow was cancelled", "Ack it without running it."),
     refusals.WORKFLOW_HAS_NO_RESULT: (409, "The workflow has not succeeded", "GET the workflow for its status."),
+    refusals.PUSH_TARGET_NOT_FOUND: (404, "The queue has no push target", "Set one with PUT /v1/queues/{queue}/push."),
+    refusals.PUSH_TARGET_CHANGED: (409, "Other requests keep changing the push target", "Retry the request."),
+    refusals.MANAGED_BY_SNS: (
+        409,
+        "This belongs to the SNS subscription of an HTTP endpoint",
+        "Change the subscription through SNS, or delete it, which deletes its queue too.",
+    ),
     refusals.QUOTA_NOT_FOUND: (404, "There is no such quota", "GET /v1/quotas lists them."),
     refusals.QUOTA_LIMIT: (409, "There are too many quotas", "Delete some, or cover several names with one pattern."),
     refusals.ACCESS_KEY_NOT_FOUND: (404, "There is no such access key", "GET /v1/keys lists them."),

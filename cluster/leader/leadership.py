@@ -358,7 +358,7 @@ class Leadership:
                 continue
             if receive is not None:
                 self.receives.release_claim(receive)
-            if receive is None or type(outcome) is not Received:
+            if receive is None or type(outcome) is not Received or receive.only_wait:
                 self._outbox.reply_encoded(request, applied.encoded, b"")
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)

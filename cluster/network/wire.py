@@ -135,12 +135,15 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     """The results of a node's checks of its own files, published by its first gateway through the replica's reports.
 
     seal_fingerprint: identifies its seal key; empty if it has none. trouble: why the node is not ready, or None.
+    push_allow: its setting of that name, normalized. http_port: its port for clients, which pushers refuse to call.
     """
 
     seal_fingerprint: bytes = b""
     trouble: str | None = None
     notices: list[Notice] = []
     storage_keys: NodeKeys | None = None
+    push_allow: str = ""
+    http_port: int = 0
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]

@@ -70,12 +70,14 @@ async def supervise(
     stop_s: float,
     on_stopping: Callable[[], None] = lambda: None,
     optional: OptionalChildren | None = None,
+    restarted: Sequence[Child] = (),
 ) -> int:
     """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
 
     All children are signalled at the same time, because they order their own shutdown: a shard first hands over
     leadership, then serves the node's gateways until they have finished their requests. A child that takes longer than
-    `stop_s` is killed. `on_stopping` is called before the children are signalled.
+    `stop_s` is killed. `on_stopping` is called before the children are signalled. The `restarted` children run
+    throughout, and are restarted like optional ones.
     """
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
@@ -83,18 +85,22 @@ async def supervise(
         loop.add_signal_handler(number, stopping.set)
     running: dict[str, asyncio.subprocess.Process] = {}
     keepers: list[asyncio.Task[None]] = []
+    restarters: list[asyncio.Task[int]] = []
     failure: asyncio.Future[int] = loop.create_future()
     try:
         for child in children:
             running[child.name] = await _start(child)
         keepers = [asyncio.create_task(_keep_optional(optional, stop_s, failure))] if optional is not None else []
+        restarters = [asyncio.create_task(_keep_running(child, stop_s)) for child in restarted]
         code = await _watch(running, failure, stopping)
     finally:
         on_stopping()
         for keeper in () if failure.done() else keepers:  # after a failure, it is stopping its children already
             keeper.cancel()
+        for restarter in restarters:
+            restarter.cancel()
         stops = (_stop(child, running[child.name], stop_s) for child in children if child.name in running)
-        await asyncio.gather(*stops, *keepers, return_exceptions=True)
+        await asyncio.gather(*stops, *keepers, *restarters, return_exceptions=True)
     return code
 
 

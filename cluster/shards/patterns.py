@@ -5,6 +5,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 
+from trimaran.storage.subscription_queues import matched_name
+
 READABLE_MAX = 20
 """With more patterns than this, prefixes may also end in the middle of a word, which usually needs far fewer."""
 SEPARATORS = "-_."
@@ -19,7 +21,7 @@ def patterns_for(leaving: Iterable[str], staying: Iterable[str], *, has_invented
     With `has_invented`, a program that stays invents names, such as Celery's reply queues, which start with a UUID.
     Every prefix then has a separator, because one such as `e*` would take some of those names away.
     """
-    names, others = sorted(leaving), sorted(f"{name}-" for name in staying)
+    names, others = sorted(set(map(matched_name, leaving))), sorted(f"{matched_name(name)}-" for name in staying)
 
     def is_safe(name: str, length: int) -> bool:
         return not has_invented or any(separator in name[:length] for separator in SEPARATORS)

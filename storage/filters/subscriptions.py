@@ -23,6 +23,7 @@ from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.topics import Verdict
 from trimaran.storage.records import Subscription, Topic
 from trimaran.storage.rules.publish import target_of
+from trimaran.storage.subscription_queues import PENDING_PATTERN, is_subscription_queue
 
 _BUDGET_CHECK_STEPS = 500
 """Steps between two checks of the budget: a few tenths of a millisecond."""
@@ -71,6 +72,8 @@ class SubscriptionTable:
         name, steps = subscription.name, _PATTERN_STEPS
         self.subscriptions[name] = subscription
         self.bytes += _SUBSCRIPTION_BYTES + len(subscription.filter)
+        if subscription.pattern == PENDING_PATTERN and is_subscription_queue(subscription.queue):
+            return steps
         old = previous._filters.get(name) if previous and previous.subscriptions.get(name) == subscription else None
         try:
             if old is not None:

@@ -6,9 +6,10 @@ from typing import ClassVar, Generic, TypeVar
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MIN, PUSH_LEVEL
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Traits
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 _OutcomeT_co = TypeVar("_OutcomeT_co", covariant=True)
 
@@ -93,7 +94,8 @@ def level_of(operation: Returns[object]) -> int:
     Gateways and the leader refuse an operation above the cluster's level, so the log never holds an entry that a
     replica of an older release would reject, or would apply while ignoring a field.
     """
-    return max(operation.traits.level, operation.level_of_values)
+    level_of_names = PUSH_LEVEL if any(map(is_subscription_queue, operation.resource_names)) else LEVEL_MIN
+    return max(operation.traits.level, operation.level_of_values, level_of_names)
 
 
 def distinct(*names: str | None) -> tuple[str, ...]:

@@ -53,6 +53,8 @@ from trimaran.storage.operations.levels import (
 )
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats
+from trimaran.storage.operations.push.commands import PushOperation, PushTargetPut, ReportPushHealth
+from trimaran.storage.operations.push.queries import PushQuery, PushQueryOutcome
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
@@ -114,6 +116,7 @@ Management = (
     | RegistrationOperation
     | QuotaOperation
     | AccessKeyOperation
+    | PushOperation
 )
 """Administrative operations, as opposed to those that send, receive and settle messages."""
 
@@ -187,6 +190,7 @@ Change = (
     | CreateSigningKey
     | AddSigningKey
     | DeactivateConsumer
+    | ReportPushHealth
     | BackupOperation
     | ShardOperation
 )
@@ -212,6 +216,7 @@ Query = (
     | GetBackupStatus
     | ShardQuery
     | WorkflowQuery
+    | PushQuery
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -254,6 +259,8 @@ Outcome = (
     | ShardOutcome
     | WorkflowUploaded
     | WorkflowQueryOutcome
+    | PushTargetPut
+    | PushQueryOutcome
 )
 
 Operation = Returns[Outcome]

@@ -12,6 +12,7 @@ from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fix
 from trimaran.storage.records import Counts
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, malformed, out_of_range
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
@@ -45,7 +46,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         """See `Command`."""
         settings = self.settings
         return (
-            QUEUE_NAME.fullmatch(self.queue) is not None
+            (QUEUE_NAME.fullmatch(self.queue) is not None or is_subscription_queue(self.queue))
             and out_of_range(settings) is None
             and malformed(settings) is None
             and contradiction(self.queue, settings) is None

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, PRESENCE_LEVEL, RECEIVE_LIMITS_LEVEL
+from trimaran.storage.levels import LEVEL_MIN, PRESENCE_LEVEL, PUSH_LEVEL, RECEIVE_LIMITS_LEVEL
 from trimaran.storage.limits import (
     ACCESS_KEY_ID_MAX,
     BATCH_MESSAGES_MAX,
@@ -62,6 +62,10 @@ class Receive(Command["Received"], frozen=True, tag=5):
     """Stop before the messages exceed this size, but lease at least one. 0 for `RECEIVE_BYTES_MAX`."""
     one_per_group: bool = False
     """In a fifo queue, lease only the first message of each group, so that the messages can be handled concurrently."""
+    push_version: int = 0
+    """Refuse unless the queue's push target has this version; 0 for no condition."""
+    only_wait: bool = False
+    """Lease nothing. The outcome has `backlog` if the wait ended early, because messages are probably available."""
 
     @property
     def filter_id(self) -> str:
@@ -92,6 +96,8 @@ class Receive(Command["Received"], frozen=True, tag=5):
     @property
     def level_of_values(self) -> int:
         """See `Returns`."""
+        if self.push_version or self.only_wait:
+            return PUSH_LEVEL
         return RECEIVE_LIMITS_LEVEL if self.bytes_max or self.one_per_group else LEVEL_MIN
 
 

@@ -56,7 +56,7 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
 
 
 class DeleteTopic(Command[Done], frozen=True, tag=16):
-    """Delete a topic, its subscriptions and its routing records. Messages in queues are not affected."""
+    """Delete a topic, its subscriptions and its routing records. Only subscription queues are deleted with it."""
 
     traits = CommandTraits(
         LEVEL_MIN,
@@ -119,7 +119,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
 
 
 class DeleteSubscription(Command[Done], frozen=True, tag=18):
-    """Delete a subscription. Messages that it has routed stay in its queue."""
+    """Delete a subscription. Messages that it has routed stay, unless they are in a subscription queue."""
 
     traits = CommandTraits(
         LEVEL_MIN,

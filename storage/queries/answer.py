@@ -9,6 +9,7 @@ from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.messages import MessageQuery
+from trimaran.storage.operations.push.queries import PushQuery
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
@@ -22,6 +23,7 @@ from trimaran.storage.operations.workflows.queries import WorkflowQuery
 from trimaran.storage.queries import (
     access_keys,
     messages,
+    push,
     queues,
     quotas,
     redrive,
@@ -50,6 +52,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return messages.answer(state, query)
     if isinstance(query, WorkflowQuery):
         return workflows.answer(state, query)
+    if isinstance(query, PushQuery):
+        return push.answer(state, query), b""
     if isinstance(query, StuckQuery):
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):

@@ -62,6 +62,8 @@ types may not, because stores of older releases are decoded with them.
     Vm                   ShardMap   only in shard 0, once a change of the shards has been requested
     Vp                   Placement  the names that this shard serves; absent if it has never been split
     Vq                   u64        in a data shard, the version of its copy of the quotas
+    Vh NAME              PushTarget the HTTP endpoint to which the queue's messages are delivered
+    Vg                   u64        the last version that was given to a change of a push target
     W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications, if it was created at level 8
     Ss                   [SealedSigningKey]  the later signing keys and the replaced certificates, oldest first

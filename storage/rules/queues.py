@@ -21,6 +21,7 @@ from trimaran.storage.operations.refusals import (
     DEAD_LETTER_DENIED,
     DEAD_LETTER_KIND,
     MALFORMED,
+    MANAGED_BY_SNS,
     QUEUE_CHANGED,
     QUEUE_DELETED_RECENTLY,
     QUEUE_EXISTS,
@@ -33,9 +34,11 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
+from trimaran.storage.rules.push.versions import remove_target, renew_target
 from trimaran.storage.rules.redrive import queue_emptied
 from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
+from trimaran.storage.subscription_queues import is_subscription_queue
 from trimaran.storage.work import activity, usage
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
@@ -44,6 +47,8 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 def apply(work: UnitOfWork, operation: QueueOperation) -> Outcome:
     """Create, change, delete or purge a queue."""
+    if is_subscription_queue(operation.queue) and _may_create_or_delete(operation):
+        return Refused(MANAGED_BY_SNS)
     match operation:
         case PutQueue():
             return put_queue(work, operation)
@@ -51,6 +56,12 @@ def apply(work: UnitOfWork, operation: QueueOperation) -> Outcome:
             return delete_queue(work, operation)
         case PurgeQueue():
             return purge_queue(work, operation)
+
+
+def _may_create_or_delete(operation: QueueOperation) -> bool:
+    if isinstance(operation, PutQueue):
+        return operation.instead_of is None or operation.settings.delete_unused_after_ms > 0
+    return isinstance(operation, DeleteQueue)
 
 
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
@@ -112,6 +123,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         queue.active, queue.active_until_ms = "", 0
     if settings.groups:
         drop_filter_indexes(work, queue)
+    renew_target(work, name)
     work.more_ready.add(name)
     if work.has_groups(queue.number):
         work.set_timer(work.now_ms, keys.TIMER_GROUPS, keys.group_subject(queue.number, ""))
@@ -152,6 +164,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     work.state.delete(keys.name_key(name))
     unlink(work, name)
     queue_deleted(work, name)
+    remove_target(work, name)
     work.deleted.append(name)
     work.shard.queues -= 1
     usage.give_back(work, "queues", name, queue.owner)

@@ -6,10 +6,11 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.limits import BACKLOG_MESSAGES, ID_END, RECEIVE_BYTES_MAX
+from trimaran.storage.lookup import find_push_target
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import DeactivateConsumer, Delivery, Receive, Received
-from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, PUSH_TARGET_CHANGED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.rules.registrations import record_seen
@@ -60,6 +61,12 @@ def deactivate(work: UnitOfWork, operation: DeactivateConsumer) -> Outcome:
 def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Refused:
     settings = queue.settings
     until_ms = work.now_ms + (operation.lease_ms or settings.lease_ms)
+    if operation.push_version:
+        target = find_push_target(work.state, queue.name)
+        if target is None or target.version != operation.push_version:
+            return Refused(PUSH_TARGET_CHANGED)
+    if operation.only_wait:
+        return Received(operation.token, until_ms, [], backlog=True)
     if settings.paused:
         return Received(operation.token, until_ms, [])
     filter_index = None

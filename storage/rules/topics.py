@@ -14,8 +14,10 @@ from trimaran.storage.limits import (
 from trimaran.storage.operations.aws import REPLACED_CERTIFICATE_MS, SIGNING_KEYS_MAX, AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
+from trimaran.storage.operations.queues import DeleteQueue
 from trimaran.storage.operations.refusals import (
     LABELS_LIMIT,
+    MANAGED_BY_SNS,
     QUEUE_NOT_FOUND,
     SETTINGS_CHANGED,
     SUBSCRIPTION_CHANGED,
@@ -36,7 +38,9 @@ from trimaran.storage.operations.topics import (
     TopicPut,
 )
 from trimaran.storage.records import Queue, Subscription, Topic
+from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.rules.shards.links import unlink
+from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
 from trimaran.storage.work import usage
 from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -90,13 +94,15 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
 
 
 def delete_topic(work: UnitOfWork, name: str) -> Outcome:
-    """Delete a topic and its subscriptions."""
+    """Delete a topic, its subscriptions, and their subscription queues."""
     topic = work.topic(name)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     if topic.routes_due_ms:
         work.cancel_timer(topic.routes_due_ms, keys.TIMER_ROUTES, name.encode())
     work.set_timer(work.now_ms, keys.TIMER_TOPIC, keys.u32(topic.number))
+    for key in [key for key, _ in work.state.scan(keys.name_key(subscription_queue(name, "")))]:
+        delete_queue(work, DeleteQueue(key[1:].decode()))
     work.state.delete(keys.topic_key(name))
     unlink(work, name)
     work.shard.topics -= 1
@@ -114,6 +120,8 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
     if queue is not None and not is_compatible(topic, queue):
         return Refused(TOPIC_KIND)
     old = find_subscription(work, topic, operation.name)
+    if old is not None and old.queue != operation.queue and is_subscription_queue(old.queue):
+        return Refused(MANAGED_BY_SNS)
     if operation.instead_of not in (-1, 0 if old is None else old.version):
         return Refused(SUBSCRIPTION_CHANGED)
     if old is None and topic.subscriptions >= SUBSCRIPTIONS_MAX:
@@ -145,8 +153,10 @@ def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outc
     topic = work.topic(operation.topic)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
-    if find_subscription(work, topic, operation.name) is None:
+    if (subscription := find_subscription(work, topic, operation.name)) is None:
         return Refused(SUBSCRIPTION_NOT_FOUND)
+    if is_subscription_queue(subscription.queue):
+        delete_queue(work, DeleteQueue(subscription.queue))
     work.state.delete(keys.subscription_key(topic.number, operation.name))
     topic.version = work.next_count()
     topic.subscriptions -= 1

@@ -56,7 +56,8 @@ def stop(work: Work, queue: Queue) -> None:
 def check(work: Work, queue: Queue) -> bool:
     """Run a queue's timer. Returns whether the queue is to be deleted; otherwise the timer is set again."""
     catalog = find_catalog(work.state, queue.name)
-    if queue.leased or queue.delayed or (catalog is not None and catalog.nodes):
+    is_pushed = work.state.get(keys.push_target_key(queue.name)) is not None
+    if queue.leased or queue.delayed or is_pushed or (catalog is not None and catalog.nodes):
         touch(work, queue)
     activity, period_ms = read(work.state, queue.name), queue.settings.delete_unused_after_ms
     if activity.is_in_grace:

@@ -14,6 +14,7 @@ from msgspec.structs import astuple, replace
 
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.push.queries import ListPushTargets, PushTargetList
 from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.quotas import ListQuotas, QuotaList
 from trimaran.storage.operations.refusals import Refused
@@ -35,11 +36,13 @@ from trimaran.storage.placement import Routes
 from trimaran.storage.records import Usage
 
 _T = TypeVar("_T")
+_Paged = ListQueues | ListTopics | ListSchedules | ListPushTargets
 
 _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] = {
     ListQueues: (QueueList, lambda info: info.queue),
     ListTopics: (TopicList, lambda info: info.topic),
     ListSchedules: (ScheduleList, lambda schedule: schedule.name),
+    ListPushTargets: (PushTargetList, lambda info: info.target.queue),
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
 
@@ -76,7 +79,7 @@ class Gathering(NamedTuple):
     async def answer(self, query: Operation) -> Outcome:
         """Return the merged outcome of a query that spans the shards. Raises `RefusedError`."""
         match query:
-            case ListQueues() | ListTopics() | ListSchedules():
+            case ListQueues() | ListTopics() | ListSchedules() | ListPushTargets():
                 return await self._list(query)
             case SearchMessages():
                 return await self._search(query)
@@ -96,11 +99,11 @@ class Gathering(NamedTuple):
     async def _part(self, shard: int, query: Listing) -> Outcome | None:
         return await self.ask(shard, ListPart(self.steps, query, shard))
 
-    async def _list(self, query: ListQueues | ListTopics | ListSchedules) -> Outcome:
+    async def _list(self, query: _Paged) -> Outcome:
         """Merge one page of each shard, up to the smallest last name of a page that has a continuation."""
         outcome_type, name_of = _PAGES[type(query)]
 
-        async def page(shard: int, wanted: ListQueues | ListTopics | ListSchedules) -> list[Any]:
+        async def page(shard: int, wanted: _Paged) -> list[Any]:
             found = await self._part(shard, wanted)
             return [] if found is None else list(astuple(found)[0])
 

@@ -12,6 +12,7 @@ import msgspec
 
 from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
 from trimaran.storage.operations.search import FindFailingSchedules, SearchMessages
@@ -159,7 +160,7 @@ class ListNames(Returns["NamePage"], frozen=True, tag=148):
     """`NamePage.after` of the previous page."""
 
 
-Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailingSchedules
+Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailingSchedules | ListPushTargets
 """The queries whose results come from all shards."""
 
 

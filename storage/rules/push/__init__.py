@@ -1,0 +1,1 @@
+"""The rules of push targets, and of the SNS subscriptions that have one."""

@@ -1,0 +1,35 @@
+"""Subscription queues: each SNS subscription of an HTTP endpoint has a queue, named TOPIC~sns-SUBSCRIPTION.
+
+No client can create a queue with such a name. Patterns see only the topic's part of it (`storage.roles`), so the queue
+is always in its topic's shard, and falls under the same access keys and quotas.
+"""
+
+from __future__ import annotations
+
+import re
+
+MARK = "~sns-"
+SUBSCRIPTION_QUEUE = re.compile(rf"[A-Za-z0-9_-]{{1,256}}{MARK}[0-9a-f-]{{36}}", re.ASCII)
+PENDING_PATTERN = "(pending confirmation)"
+"""The routing pattern of such a subscription until its endpoint has confirmed it. It matches no message."""
+
+
+def subscription_queue(topic: str, subscription: str) -> str:
+    """Return the name of a subscription's queue. Without a subscription, this is the prefix of all the topic's."""
+    return f"{topic}{MARK}{subscription}"
+
+
+def is_subscription_queue(name: str) -> bool:
+    """Whether this is the name of a subscription queue."""
+    return MARK in name and SUBSCRIPTION_QUEUE.fullmatch(name) is not None
+
+
+def topic_and_subscription(queue: str) -> tuple[str, str]:
+    """Split the name of a subscription queue."""
+    topic, _, subscription = queue.partition(MARK)
+    return topic, subscription
+
+
+def matched_name(name: str) -> str:
+    """Return the name against which patterns are matched: the topic of a subscription queue, or else `name`."""
+    return name.partition(MARK)[0] if MARK in name and is_subscription_queue(name) else name
