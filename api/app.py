@@ -37,14 +37,17 @@ from trimaran.api.native.shortcuts import shortcut_for
 from trimaran.api.openapi.document import DESCRIPTION, document
 from trimaran.api.overview.flow import HISTORY
 from trimaran.api.overview.flow_history import FlowHistory
-from trimaran.api.overview.queue_table import TABLES, QueueTables
+from trimaran.api.overview.push import TARGETS
+from trimaran.api.overview.queue_table import TABLES, Cached, QueueTables
 from trimaran.api.overview.stuck import STUCK, stuck_cache
+from trimaran.api.push.context import PUSH, PushContext
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.shards.rollout import StartupGate
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
+from trimaran.storage.operations.push.queries import PushTargetInfo
 
 
 @cache
@@ -73,7 +76,10 @@ def application(
     app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
     app[SIGNING_KEYS] = SigningKeys(client, keys.seal_file, settings.request_timeout_ms)
-    app[endpoint.SHARED] = SharedState(client, app[SIGNING_KEYS], settings.request_timeout_ms)
+    app[PUSH] = push = PushContext(client, keys.seal_file, settings.push_allow, settings.request_timeout_ms)
+    app.on_cleanup.append(lambda _: push.sender.close())
+    app[endpoint.SHARED] = SharedState(push, app[SIGNING_KEYS])
+    app[TARGETS] = Cached(list[PushTargetInfo]())
     app[TABLES] = QueueTables()
     app[STUCK] = stuck_cache()
     app[HISTORY] = history = FlowHistory(settings.flow_file)

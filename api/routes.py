@@ -27,6 +27,7 @@ from trimaran.api.native import (
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, browse, flow, holders, problems, search
+from trimaran.api.push import routes as push
 from trimaran.api.stream import endpoint as stream_endpoint
 from trimaran.api.workflows import results, state, upload
 from trimaran.storage.rights import Right
@@ -46,6 +47,7 @@ ROUTES: tuple[Route, ...] = (
     *publish.ROUTES,
     *topics.ROUTES,
     *schedules.ROUTES,
+    *push.ROUTES,
     *registrations.ROUTES,
     *quotas.ROUTES,
     *audit.ROUTES,

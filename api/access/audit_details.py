@@ -25,6 +25,7 @@ from trimaran.storage.operations.aws import AddSigningKey
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
+from trimaran.storage.operations.push.commands import PutHttpSubscription, PutPushTarget
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, Purged, PutQueue, QueueInfo
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList
 from trimaran.storage.operations.redrive import CancelRedrive, RedriveTask, Retried, StartRedrive
@@ -139,6 +140,10 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
             return ({} if topic.when == "there" else {"fifo": topic.fifo}) | _labels(topic.labels)
         case PutSubscription(), _:
             return _subscription(operation)
+        case PutPushTarget() as target, _:
+            return _fields(target.settings, ("timeout_ms", "concurrency", "format"))
+        case PutHttpSubscription(), _:
+            return _fields(operation, ("name", "enveloped", "dead_letter_queue", "attempts_max"))
         case PutRegistration() as registration, _:
             return {"name": registration.name, "type": registration.type_}
         case PutQuota() as quota, _:

@@ -18,7 +18,7 @@ from trimaran.storage.records import SealedSigningKey, SigningKey
 CERTIFICATE_PATH = re.compile(r"/SimpleNotificationService-[0-9a-f]{32}\.pem\Z")
 """The end of a certificate's path, in the form that AWS uses."""
 
-_SIGNED_FIELDS = ("Message", "MessageId", "Subject", "Timestamp", "TopicArn", "Type")
+_SIGNED_FIELDS = ("Message", "MessageId", "Subject", "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type")
 _KEY_BITS = 2048
 
 

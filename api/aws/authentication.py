@@ -17,7 +17,7 @@ from trimaran.api.access import sigv4
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_local
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import Grant
+from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.sigv4 import Claim, SignatureError
 from trimaran.api.access.submitter import AccessErrors
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
@@ -32,6 +32,17 @@ class Sender(NamedTuple):
 
     grant: Grant
     claim: Claim | None
+
+
+ANONYMOUS = Sender(Grant(AccessKey("anonymous", "", roles=(), queues=())), None)
+"""A sender without any right."""
+_CONFIRM = "ConfirmSubscription"
+
+
+def is_subscribe_url(request: web.Request) -> bool:
+    """Whether an endpoint is visiting its `SubscribeURL`, whose token is its credential."""
+    is_get = request.method == "GET" and "X-Amz-Target" not in request.headers
+    return is_get and request.query.getall("Action", None) == [_CONFIRM]
 
 
 async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[Sender, bytes]:
@@ -77,6 +88,8 @@ def check_unsigned_get(request: web.Request, sender: Sender, action: str) -> Non
     Without access keys, a signature in the query string proves nothing. A signature in a header is accepted, because a
     web page cannot set one. Raises `AwsError`.
     """
+    if action == _CONFIRM:
+        return
     is_signed = request.headers.get("Authorization", "").startswith(sigv4.ALGORITHM)
     if sender.claim is None and request.method == "GET" and not is_signed and not action.startswith(("Get", "List")):
         message = f"Access denied: while the cluster has no access keys, {action} must be sent by POST."

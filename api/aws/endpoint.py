@@ -28,7 +28,7 @@ from trimaran.api.access.signing import CERTIFICATE_PATH
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.access.submitter import Submitter
 from trimaran.api.aws import protocols, query
-from trimaran.api.aws.authentication import access_errors, authenticate, check_unsigned_get
+from trimaran.api.aws.authentication import ANONYMOUS, access_errors, authenticate, check_unsigned_get, is_subscribe_url
 from trimaran.api.aws.calls import Call, IdempotencyKey, Submit
 from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
@@ -56,6 +56,7 @@ ACTION = web.RequestKey("action", str)
 SHARED = web.AppKey("aws_shared_state", SharedState)
 _INVOCATION = "amz-sdk-invocation-id"
 """The header in which AWS SDKs send the same id with every retry of a call."""
+_DOTNET = "aws-sdk-dotnet"
 TRACE_HEADER = "X-Amzn-Trace-Id"
 _log = structlog.get_logger()
 
@@ -91,7 +92,10 @@ async def _handle(request: web.Request) -> web.Response:
     request_id, refusal = _request_id(), None
     dialect = SQS_JSON if "X-Amz-Target" in request.headers else SQS_QUERY
     try:
-        sender, body = await authenticate(request, _SERVICES_IN_JSON if dialect.is_json else _SERVICES_IN_QUERY)
+        if is_subscribe_url(request):
+            sender, body = ANONYMOUS, b""
+        else:
+            sender, body = await authenticate(request, _SERVICES_IN_JSON if dialect.is_json else _SERVICES_IN_QUERY)
         content: bytes | dict[str, str] = body
         if dialect.is_json:
             action = protocols.action_of_target(request.headers["X-Amz-Target"])
@@ -231,6 +235,7 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
         fingerprint,
         pauses,
         location_of(signature),
+        _DOTNET in request.headers.get("User-Agent", "") and not request.app[SETTINGS].sns_certificate_url_for_dotnet,
     )
 
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.protocols import NO_SUCH_QUEUE
 from trimaran.storage.settings import QUEUE_NAME
+from trimaran.storage.subscription_queues import is_subscription_queue, topic_and_subscription
 
 NAME_MAX = 80
 """Maximum length of a queue name. As in SQS, it includes `.fifo`."""
@@ -53,9 +54,11 @@ def queue_of_url(url: str) -> str:
     return name
 
 
-def subscription_name(topic: str, queue: str) -> str:
-    """Return the name of a queue's subscription to a topic. It is derived from both, so `Subscribe` is idempotent."""
-    digest = hashlib.blake2b(f"{topic}\n{queue}".encode(), digest_size=16, person=b"subscription").digest()
+def subscription_name(topic: str, endpoint: str) -> str:
+    """Return the name of a queue's or a URL's subscription. It is derived, so `Subscribe` is idempotent."""
+    if is_subscription_queue(endpoint):
+        return topic_and_subscription(endpoint)[1]
+    digest = hashlib.blake2b(f"{topic}\n{endpoint}".encode(), digest_size=16, person=b"subscription").digest()
     return str(uuid.UUID(bytes=digest, version=4))
 
 

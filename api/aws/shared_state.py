@@ -7,7 +7,7 @@ import time
 
 from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.aws.sqs.message_ids import MessageIds
-from trimaran.cluster.client.router import ShardRouter
+from trimaran.api.push.context import PushContext
 from trimaran.storage.operations.aws import AwsState, GetAwsState
 
 RECHECK_S = 10.0
@@ -17,10 +17,10 @@ RECHECK_S = 10.0
 class SharedState:
     """Fetches the shared values on first use. These queries are the gateway's own, so no access key is checked."""
 
-    def __init__(self, client: ShardRouter, signing_keys: SigningKeys, timeout_ms: int) -> None:
-        self._client, self._timeout_ms = client, timeout_ms
+    def __init__(self, push: PushContext, signing_keys: SigningKeys) -> None:
+        self._client, self._timeout_ms = push.router, push.timeout_ms
         self._ids, self._ids_expire_s = MessageIds(None), -math.inf
-        self.signing_keys = signing_keys
+        self.push, self.signing_keys = push, signing_keys
 
     @property
     def level(self) -> int:

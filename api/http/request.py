@@ -25,6 +25,7 @@ from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, to
 from trimaran.api.input.text import as_utf8
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 JSON, MSGPACK = "application/json", "application/msgpack"
 READ_METHODS = ("GET", "HEAD")
@@ -82,6 +83,8 @@ class HttpSettings:
     gateway: str = "gateway-0"
     sqs_without_pauses: bool = False
     flow_file: Path | None = None
+    push_allow: str = ""
+    sns_certificate_url_for_dotnet: bool = False
 
 
 MESSAGE_ID_MAX = 2**53 - 1
@@ -92,7 +95,8 @@ SETTINGS = web.AppKey("settings", HttpSettings)
 def queue_name(request: web.Request, kind_name: str = "queue") -> str:
     """Return the validated name of the queue, or of another `kind_name` of resource, in the path. Raises `Problem`."""
     name = request.match_info[kind_name]
-    check_queue(name, kind_name, kind_name)
+    if not (QUEUE_NAME.fullmatch(name) or (kind_name == "queue" and is_subscription_queue(name))):
+        check_queue(name, kind_name, kind_name)
     return name
 
 

@@ -26,6 +26,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.backups import backup_problems, read_backup_status
 from trimaran.api.overview.batches import in_batches
+from trimaran.api.overview.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
 from trimaran.cluster.client.encryption import Encryption
@@ -34,6 +35,7 @@ from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import MINUTE_MS
 
@@ -235,6 +237,7 @@ class Problems:
         """The number of problems by code and severity."""
         self.queues, self.stuck, self.backup_status = Queues(), StuckWork(), BackupStatus()
         """The data that the findings are based on. The metrics export parts of it."""
+        self.push_targets: list[PushTarget] = []
         self.add(found)
 
     def add(self, found: list[Finding]) -> None:
@@ -263,6 +266,7 @@ async def find_problems(request: web.Request) -> Problems:
         queues = await visible_queues(request)
         stuck = await visible_stuck_work(request, now_ms)
         backup_status = await read_backup_status(request)
+        targets = await visible_targets(request)
         signing_problems = await request.config_dict[SIGNING_KEYS].problems()
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
@@ -272,8 +276,10 @@ async def find_problems(request: web.Request) -> Problems:
     )
     problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
     problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
-    found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)
-    async for batch in in_batches(chain(found, stuck.findings())):
+    problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
+    problems.push_targets, failing = targets, list(target_problems(targets))
+    found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *(each.queue for each in failing)})
+    async for batch in in_batches(chain(found, failing, stuck.findings())):
         problems.add(batch)
     if more_waiting:
         problems.counts["queue-waits", "warning"] += more_waiting

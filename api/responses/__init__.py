@@ -7,5 +7,6 @@ earlier release omits the fields that were added since, so read those with `get`
 # ruff: noqa: F403
 from trimaran.api.responses.cluster import *
 from trimaran.api.responses.overview import *
+from trimaran.api.responses.push import *
 from trimaran.api.responses.resources import *
 from trimaran.api.responses.workflows import *

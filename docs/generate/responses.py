@@ -20,6 +20,7 @@ DIRECTORY = Path(__file__).parents[2] / "api" / "responses"
 _SUBJECTS = {
     "cluster": ("nodes, shards and backups", ("cluster.", "api.admin.", "api.native.cluster", "api.native.members")),
     "overview": ("problems, searches, charts and the audit log", ("api.overview.",)),
+    "push": ("push targets", ("api.push.",)),
     "workflows": ("workflows", ("api.workflows.",)),
     "resources": ("queues, messages and the other resources", ("",)),
 }

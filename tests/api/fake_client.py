@@ -84,7 +84,7 @@ class FakeClient(ShardRouter, ShardClient):
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
         self._sent = asyncio.Condition()
         self._session, self.announcer = 1, Announcer()
-        self.links = SimpleNamespace(leader=("n1", 3))
+        self.links = SimpleNamespace(leader=("n1", 3), members=[])
         self._route_release, self.shard_0 = None, self
         self.layout, self.data_shards, self.routes, self.node = Layout(), {}, Routes(()), "n1"
 

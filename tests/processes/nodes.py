@@ -132,6 +132,14 @@ class Node:
         ).stdout.split()
         return [int(pid) for pid in found]
 
+    def pusher(self) -> int | None:
+        """Return the PID of the node's pusher, if that is running."""
+        for pid in self.children():
+            with suppress(OSError):
+                if b"trimaran.node.pusher" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    return pid
+        return None
+
 
 class Cluster:
     """`async with Cluster(directory) as cluster`: nodes on loopback that share a seal key."""

@@ -105,7 +105,9 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
         )
         return 1
     try:
-        cluster = local_cluster(nodes, data, http_port)
+        cluster = local_cluster(
+            nodes, data, http_port, "--push-allow", os.environ.get("TRIMARAN_PUSH_ALLOW", "loopback")
+        )
     except OSError as error:
         print_stderr(f"trimaran: {error.filename or data} cannot be used: {error.strerror}")
         return 1
@@ -130,7 +132,7 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
     return 0
 
 
-def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
+def local_cluster(nodes: int, data: Path, http_port: int, *flags: str) -> list[LocalNode]:
     """Create the nodes of a local cluster without starting them. Raises `OSError`.
 
     The nodes share a seal key, which is created if necessary.
@@ -140,7 +142,7 @@ def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
     ensure_private_folder(data)
     make(data / SEAL_KEY)
     # A local cluster is for experiments, in which queues are created and deleted in quick succession.
-    extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses", "--auto-finish-upgrade")
+    extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses", "--auto-finish-upgrade", *flags)
     if nodes == 1:
         return [LocalNode("n1", data, http_port, "", extra)]
     offered = (",".join(map(str, _shard_ports(http_port, position))) for position in range(nodes))

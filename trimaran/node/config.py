@@ -23,6 +23,7 @@ import msgspec
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
+from trimaran.api.push.allow_list import AllowList
 from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
@@ -177,6 +178,21 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "requires."
         ),
     ] = False
+
+    sns_certificate_url_for_dotnet: Annotated[
+        bool,
+        _setting(
+            "Give SQS clients with the .NET SDK the field SigningCertURL too. Its Message.ParseMessage rejects that."
+        ),
+    ] = False
+    push_allow: Annotated[
+        str,
+        # Off by default, which also keeps a restored copy of a cluster from calling the production endpoints.
+        _setting(
+            "Addresses that push targets may call, comma-separated: public (HTTPS only), loopback, and ranges such as "
+            "10.2.0.0/16. Set the same on every node. Default: push is off."
+        ),
+    ] = ""
 
     insecure_listen: Annotated[
         bool,
@@ -417,6 +433,8 @@ def _read(file: Path) -> dict[str, Any]:
 
 def _convert(name: str, value: Any, source: str) -> Any:
     kind = get_args(FIELDS[name].type)[0]
+    if name == "push_allow" and isinstance(value, list):
+        value = ",".join(map(str, value))
     try:
         parsed = _parse_text(name, kind, value) if isinstance(value, str) else value
     except ValueError as error:
@@ -435,6 +453,8 @@ def _parse_text(name: str, kind: Any, text: str) -> Any:
         return str(parse_path(text))
     if name == "peers":
         return _parse_peers(text)
+    if name == "push_allow":
+        return str(AllowList.parse(text))
     if kind is bool:
         return parse_bool(text)
     if get_origin(kind) is Literal:

@@ -85,6 +85,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
             gateway=f"gateway-{gateway.number}",
             sqs_without_pauses=config.sqs_without_pauses,
             flow_file=config.data / FLOW_FILE,
+            push_allow=config.push_allow,
+            sns_certificate_url_for_dotnet=config.sns_certificate_url_for_dotnet,
         ),
         certificate,
         around,

@@ -13,6 +13,7 @@ from trimaran.api.access.key_cache import KeyCache
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key
 from trimaran.api.access.sealing import SealError, fingerprint, read
+from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
@@ -57,6 +58,9 @@ class SelfChecker:
             else:
                 _log.error("wrong seal key: not ready", cause=checks.trouble, remedy=checks.notices[0].remedy)
         notices = [*checks.notices, *self._reset.notices(self._config.node)]
+        checks = msgspec.structs.replace(
+            checks, push_allow=self._config.push_allow, http_port=Address.parse(self._config.http).port
+        )
         client.publish_self_checks(msgspec.structs.replace(checks, notices=notices, storage_keys=storage_keys))
 
     async def _follow_seal_key(self) -> None:

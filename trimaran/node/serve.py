@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -39,7 +40,7 @@ _log = structlog.get_logger()
 
 
 class GatewayConfig(msgspec.Struct, frozen=True):
-    """The argument of a gateway process."""
+    """The argument of a gateway process, and of the pusher."""
 
     parent: int
     socket: str
@@ -138,13 +139,19 @@ def serve(config: Config) -> int:
 async def _supervise(config: Config, shard: ReplicaConfig, gateway: GatewayConfig) -> int:
     stop_s = config.request_timeout_ms / 1000 + STOP_MARGIN_S
     address = os.environ.pop("NOTIFY_SOCKET", "")
-    replicas = DataReplicas(config.data, shard)
+    pusher = Child("pusher", worker("trimaran.node.pusher", msgspec.json.encode(gateway).decode()))
+    run = partial(
+        supervise,
+        stop_s=stop_s,
+        optional=DataReplicas(config.data, shard),
+        restarted=[pusher] if config.push_allow else [],
+    )
     if not address:
-        return await supervise(_children(config, shard, gateway), stop_s=stop_s, optional=replicas)
+        return await run(_children(config, shard, gateway))
     notifier = Notifier(address, config.gateways)
     notifier.start()
     children = _children(config, shard, gateway, notifier.descriptor)
-    return await supervise(children, stop_s=stop_s, on_stopping=notifier.stopping, optional=replicas)
+    return await run(children, on_stopping=notifier.stopping)
 
 
 def check_certificates(config: Config, unsealed: bool = False) -> bytes:

@@ -10,6 +10,7 @@ from prometheus_client.core import Metric
 
 from trimaran.api.admin.metrics.families import by_shard, counters, gauge, gauges
 from trimaran.api.admin.metrics.scrape import QUEUES_MAX, ReplicaScrape, Scrape
+from trimaran.api.overview.push import FAILING_STATES
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.records import Counts
 
@@ -81,6 +82,9 @@ def _stuck(scrape: Scrape) -> Iterator[Metric]:
     schedules = gauges(
         "trimaran_schedule_failing", "1 if the schedule's last run failed. Absent otherwise.", "schedule"
     )
+    targets = gauges(
+        "trimaran_push_failing", "1 if the queue's push target is failing or disabled. Absent otherwise.", "queue"
+    )
     led = {each.shard for each in scrape.replicas if each.is_leader}
 
     def is_led(name: str) -> bool:
@@ -93,4 +97,7 @@ def _stuck(scrape: Scrape) -> Iterator[Metric]:
         failures.add_metric([name], stuck.failing[name].failures)
     for name in islice(filter(is_led, (each.schedule for each in stuck.schedules)), QUEUES_MAX):
         schedules.add_metric([name], 1)
-    yield from (blocked, failures, schedules)
+    failing = (each.queue for each in scrape.problems.push_targets if each.health.state in FAILING_STATES)
+    for name in islice(filter(is_led, failing), QUEUES_MAX):
+        targets.add_metric([name], 1)
+    yield from (blocked, failures, schedules, targets)

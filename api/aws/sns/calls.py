@@ -62,6 +62,14 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
         "ServiceUnavailableException", "Another request changed the subscription. Retry the request."
     ),
     refusals.QUEUE_NOT_FOUND: lambda _: invalid("Endpoint Reason: the queue does not exist"),
+    refusals.QUEUE_LIMIT: lambda refusal: sns(
+        "SubscriptionLimitExceededException",
+        f"An HTTP subscription needs a queue, and there are {refusal.limit} already.",
+    ),
+    refusals.DEAD_LETTER_KIND: lambda _: invalid(
+        "RedrivePolicy: must use a standard queue as DLQ for a standard Topic."
+    ),
+    refusals.DEAD_LETTER_DENIED: lambda _: invalid("RedrivePolicy: the queue's RedriveAllowPolicy must be allowAll"),
     refusals.QUEUE_FULL: lambda refusal: sns(
         "ThrottledException",
         f"The queue {refusal.queue} is full: its {refusal.detail} is {refusal.limit}. No queue got the message.",

@@ -11,11 +11,14 @@ import msgspec
 from trimaran.api.aws.attributes import is_number
 from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError, sns
-from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn
+from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn, subscription_name
 from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.sns.delivery_policies import effective_policy
 from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
 from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES, unsupported_attribute
+from trimaran.api.push.endpoints import parse_url
 from trimaran.storage.settings import TOPIC_NAME
+from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
 
 NAME_MAX = 256
 SUBJECT_MAX = 100
@@ -110,11 +113,12 @@ def check_subscription(request: shapes.Subscribe) -> tuple[str, str, dict[str, s
     topic = topic_of_arn(request.topic_arn)
     if request.protocol not in _PROTOCOLS:
         raise invalid(f"Amazon SNS does not support this protocol string: {request.protocol[:100]}")
-    if request.protocol != "sqs":
-        raise invalid(f"Protocol Reason: {request.protocol} is not supported here, only sqs is")
+    if request.protocol not in ("http", "https", "sqs"):
+        raise invalid(f"Protocol Reason: {request.protocol} is not supported here, only sqs, http and https are")
     if not request.endpoint:
         raise sns("NotFoundException", "Endpoint not specified in subscription")
-    queue = queue_of_arn(request.endpoint)
+    is_queue = request.protocol == "sqs"
+    queue = queue_of_arn(request.endpoint) if is_queue else _queue_for_url(topic, request.protocol, request.endpoint)
     if queue is None:
         raise invalid("SQS endpoint ARN")
     if is_fifo(queue) and not is_fifo(topic):
@@ -129,6 +133,18 @@ def check_subscription(request: shapes.Subscribe) -> tuple[str, str, dict[str, s
         queue,
         {name: _check_attribute(name, text, scope, topic, queue, prefix) for name, text in given.items()},
     )
+
+
+def _queue_for_url(topic: str, protocol: str, url: str) -> str:
+    if is_fifo(topic):
+        raise invalid(f"Invalid protocol type: {protocol}")
+    if not url.lower().startswith(f"{protocol}://"):
+        raise invalid("Endpoint must match the specified protocol")
+    try:
+        parse_url(url)
+    except ValueError as error:
+        raise invalid(f"Endpoint Reason: {error}") from None
+    return subscription_queue(topic, subscription_name(topic, url))
 
 
 def check_subscription_attribute(name: str, text: str | None, *, topic: str, queue: str, scope: str) -> str:
@@ -161,6 +177,12 @@ def _check_attribute(name: str, text: str, scope: str, topic: str, queue: str, p
             return _redrive_policy(text, topic, queue, prefix)
         case "DeliveryPolicy" | "ReplayPolicy" if text and json_object(text) is None:
             raise invalid(f"{prefix}{name}: failed to parse JSON.")
+        case "DeliveryPolicy" if is_subscription_queue(queue):
+            try:
+                effective_policy(text)
+            except ValueError as error:
+                raise invalid(f"{prefix}{name}: {str(error)[:200]}") from None
+            return text
     if name in UNSUPPORTED_ATTRIBUTES and text not in ("", "{}"):
         raise unsupported_attribute(name)
     return text

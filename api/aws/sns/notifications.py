@@ -1,4 +1,4 @@
-"""Complete SNS notifications when they are received through SQS.
+"""Complete SNS notifications when they are received through SQS, or posted to an endpoint.
 
 A notification is stored once for all its queues, without its signature and URLs. The receiving gateway adds them: the
 `UnsubscribeURL` differs by queue, both URLs must suit the consumer, and raw subscriptions then cause no signing at all.
@@ -28,24 +28,45 @@ class Notification(NamedTuple):
     queue: str
 
 
+class Signing(NamedTuple):
+    """The key and the URLs for one consumer."""
+
+    signer: Signer | None
+    base: str
+    is_for_dotnet: bool
+    """The .NET SDK refuses to parse a message whose `SigningCertURL` is not Amazon's, so that field is renamed."""
+
+    def fields(self, document: dict[str, Any], version: int) -> dict[str, str]:
+        """Return the fields that sign a document. AWS does not sign the notifications of FIFO topics."""
+        if self.signer is None or is_fifo(document["TopicArn"]):
+            return {}
+        return {
+            "SignatureVersion": str(version),
+            "Signature": self.signer.sign(document, version),
+            "SigningCertificateURL" if self.is_for_dotnet else "SigningCertURL": self.base + self.signer.path,
+        }
+
+
 async def complete(call: Call, notifications: list[Notification]) -> list[StoredMessage]:
     """Return the messages with their signatures and URLs. Raises `ClusterError`."""
     signer = None if all(is_fifo(each.topic) for each in notifications) else await call.shared.signing_keys.signer()
-    base = call.base()
-    return await asyncio.to_thread(lambda: [_complete(each, signer, base) for each in notifications])
+    signing = Signing(signer, call.base(), call.is_for_dotnet)
+    return await asyncio.to_thread(lambda: [_complete(each, signing) for each in notifications])
 
 
-def _complete(notification: Notification, signer: Signer | None, base: str) -> StoredMessage:
+def _complete(notification: Notification, signing: Signing) -> StoredMessage:
     message, version, topic, queue = notification
     document = msgspec.json.decode(message.body, type=dict[str, Any])
+    body = encode_notification(document, version, subscription_name(topic, queue), signing)
+    return StoredMessage(memoryview(body + message.properties), len(body))
+
+
+def encode_notification(document: dict[str, Any], version: int, subscription: str, signing: Signing) -> bytes:
+    """Add the signature and the URLs to a stored notification, and encode it."""
     attributes = document.pop("MessageAttributes", None)
-    if signer is not None and not is_fifo(topic):  # AWS does not sign the notifications of FIFO topics
-        document["SignatureVersion"] = str(version)
-        document["Signature"] = signer.sign(document, version)
-        document["SigningCertURL"] = base + signer.path
-    subscription_arn = f"{document['TopicArn']}:{subscription_name(topic, queue)}"
-    document["UnsubscribeURL"] = f"{base}/?Action=Unsubscribe&SubscriptionArn={subscription_arn}"
+    document |= signing.fields(document, version)
+    subscription_arn = f"{document['TopicArn']}:{subscription}"
+    document["UnsubscribeURL"] = f"{signing.base}/?Action=Unsubscribe&SubscriptionArn={subscription_arn}"
     if attributes is not None:
         document["MessageAttributes"] = attributes
-    body = msgspec.json.encode(document)
-    return StoredMessage(memoryview(body + message.properties), len(body))
+    return msgspec.json.encode(document)

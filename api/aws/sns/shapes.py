@@ -157,7 +157,7 @@ class DataProtection(Shape):
 
 
 class Subscribe(Shape):
-    """Subscribe a queue to a topic."""
+    """Subscribe a queue or a URL to a topic."""
 
     topic_arn: str
     protocol: str

@@ -135,7 +135,7 @@ def check_subscription_count(labels: Mapping[str, str], subscriptions: int) -> N
         )
 
 
-def attributes_of(topic: TopicInfo, location: Location) -> dict[str, str]:
+def attributes_of(topic: TopicInfo, location: Location, pending: int = 0) -> dict[str, str]:
     """Return all attributes of a topic, with ARNs in the client's region and account."""
     arn = location.topic_arn(topic.topic)
     delivery = _merged(_DEFAULT_DELIVERY, json_object(topic.labels.get("DeliveryPolicy", "")))
@@ -145,8 +145,8 @@ def attributes_of(topic: TopicInfo, location: Location) -> dict[str, str]:
         "DisplayName": "",
         "Policy": default_policy(arn, location.account),
         "EffectiveDeliveryPolicy": msgspec.json.encode(delivery).decode(),
-        "SubscriptionsConfirmed": str(topic.subscriptions),
-        "SubscriptionsPending": "0",
+        "SubscriptionsConfirmed": str(max(0, topic.subscriptions - pending)),
+        "SubscriptionsPending": str(pending),
         "SubscriptionsDeleted": "0",
     }
     if topic.fifo:

@@ -13,6 +13,7 @@ from trimaran.api.aws.names import is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
 from trimaran.api.aws.sns.checks import TAGS_MAX, check_tags, invalid, topic_of_arn
+from trimaran.api.aws.sns.http_subscriptions import POLICY, apply_topic_policy, targets_of
 from trimaran.api.aws.sns.permissions import with_permission, without_permission
 from trimaran.api.aws.sns.topic_attributes import (
     DATA_PROTECTION,
@@ -71,7 +72,8 @@ async def list_topics(call: Call, request: shapes.ListTopics) -> shapes.Topics:
 async def get_topic_attributes(call: Call, request: shapes.GetTopicAttributes) -> shapes.Attributes:
     """Return a topic's attributes."""
     found = await find_topic(call, topic_of_arn(request.topic_arn))
-    return shapes.Attributes(attributes=attributes_of(found, call.location.at(request.topic_arn)))
+    pending = sum(each.is_pending for each in await targets_of(call, found.topic)) if found.subscriptions else 0
+    return shapes.Attributes(attributes=attributes_of(found, call.location.at(request.topic_arn), pending))
 
 
 async def set_topic_attributes(call: Call, request: shapes.SetTopicAttributes) -> None:
@@ -83,6 +85,8 @@ async def set_topic_attributes(call: Call, request: shapes.SetTopicAttributes) -
     if name == MESSAGE_SIZE:
         check_subscription_count(label, (await find_topic(call, topic)).subscriptions)
     await _put_labels(call, topic, label)
+    if name == POLICY:
+        await apply_topic_policy(call, topic)
 
 
 async def _put_labels(call: Call, topic: str, labels: dict[str, str]) -> None:

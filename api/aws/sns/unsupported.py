@@ -11,9 +11,9 @@ UNSUPPORTED_ATTRIBUTES: dict[str, str] = {
     # Topic attributes.
     "ArchivePolicy": "message archives",
     # Subscription attributes.
-    "DeliveryPolicy": "endpoints other than queues; delivery to a queue is never retried",
+    "DeliveryPolicy": "an http or https endpoint; delivery to a queue is never retried",
     "ReplayPolicy": "message archives",
-    "SubscriptionRoleArn": "endpoints other than queues",
+    "SubscriptionRoleArn": "a Firehose endpoint",
 }
 """The missing feature for each unsupported attribute."""
 

@@ -11,6 +11,7 @@ import hashlib
 import math
 from functools import lru_cache
 
+from trimaran.storage.operations.receive import Delivery
 from trimaran.storage.settings import MINUTE_MS
 
 SWITCH_DELAY_MS = 5 * MINUTE_MS
@@ -33,6 +34,13 @@ class MessageIds:
         else:
             digits = hashlib.blake2b(f"{queue} {message_id} {sent_ms}".encode(), digest_size=16).hexdigest()
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_VARIANT[digits[16]]}{digits[17:20]}-{digits[20:]}"
+
+    def of_delivery(self, queue: str, delivery: Delivery, position: int) -> str:
+        """Return the id of a received message, which does not change when it is dead-lettered."""
+        dead = None if delivery.about is None else delivery.about.dead
+        if dead is None:
+            return self.of(queue, delivery.message_id + position, delivery.sent_ms)
+        return self.of(dead.queue, dead.message_id + position, dead.sent_ms)
 
 
 @lru_cache(maxsize=1024)

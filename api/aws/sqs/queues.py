@@ -37,6 +37,7 @@ from trimaran.storage.operations.queues import (
 )
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.settings import QueueSettings
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 LIST_MAX = 1000
 """Maximum number of queues in a response."""
@@ -223,15 +224,15 @@ def _page_size(max_results: int | None) -> int:
 
 
 async def _list(call: Call, after: str, limit: int) -> list[QueueInfo]:
-    """Return up to `limit` queues whose names sort after `after`."""
+    """Return up to `limit` queues whose names sort after `after`. SQS has no subscription queues."""
     queues: list[QueueInfo] = []
     while len(queues) < limit:
-        outcome = (await call.do(ListQueues(after, limit - len(queues)))).outcome
+        outcome = (await call.do(ListQueues(after, limit))).outcome
         if not outcome.queues:
             break
-        queues += outcome.queues
-        after = queues[-1].queue
-    return queues
+        queues += [each for each in outcome.queues if not is_subscription_queue(each.queue)]
+        after = outcome.queues[-1].queue
+    return queues[:limit]
 
 
 def _page(names: list[str], page_size: int, max_results: int | None) -> tuple[list[str], str | None]:

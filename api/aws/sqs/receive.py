@@ -108,17 +108,9 @@ async def _to_sqs_messages(
                 system = shared | {"SequenceNumber": str(sequence_number(queue, message_id))}
                 if "MessageDeduplicationId" not in shared:  # content-based deduplication
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
-            sqs_id = _sqs_message_id(ids, queue, message_id, delivery, position)
+            sqs_id = ids.of_delivery(queue, delivery, position)
             messages.append(to_sqs_message(part, sqs_id, receipt(message_id, outcome.token), system, selection))
     return messages
-
-
-def _sqs_message_id(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, position: int) -> str:
-    """Return a message's `MessageId`, which does not change when it is dead-lettered."""
-    dead = None if delivery.about is None else delivery.about.dead
-    if dead is None:
-        return ids.of(queue, message_id, delivery.sent_ms)
-    return ids.of(dead.queue, dead.message_id + position, dead.sent_ms)
 
 
 def _system(queue: str, delivery: Delivery, location: Location) -> dict[str, str]:

@@ -1,0 +1,100 @@
+"""The `DeliveryPolicy` of HTTP subscriptions, which is mapped to the attempts, backoff and rate of their queues."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated, Literal
+
+import msgspec
+
+from trimaran.storage.settings import RATE_LIMITS, SECOND_MS, Backoff, Rate
+
+POLICY_CHARACTERS_MAX = 4096
+_Delay = Annotated[int, msgspec.Meta(ge=1, le=3600)]
+_Retries = Annotated[int, msgspec.Meta(ge=0, le=100)]
+
+
+class _Document(msgspec.Struct, frozen=True, rename="camel"):
+    pass
+
+
+class _RetryPolicy(_Document, frozen=True):
+    min_delay_target: _Delay = 20
+    max_delay_target: _Delay = 20
+    num_retries: _Retries = 3
+    num_max_delay_retries: _Retries | None = 0
+    num_no_delay_retries: _Retries | None = 0
+    num_min_delay_retries: _Retries | None = 0
+    backoff_function: Literal["arithmetic", "exponential", "geometric", "linear"] | None = "linear"
+
+    def __post_init__(self) -> None:
+        if self.min_delay_target > self.max_delay_target:
+            raise ValueError("maxDelayTarget must be at least minDelayTarget")
+
+
+class _ThrottlePolicy(_Document, frozen=True):
+    max_receives_per_second: Annotated[int, msgspec.Meta(ge=1, le=RATE_LIMITS["messages"][1])] | None = None
+
+
+class _RequestPolicy(_Document, frozen=True):
+    header_content_type: Annotated[str, msgspec.Meta(pattern=r"\A[ -~]{3,100}\Z")] = "text/plain; charset=UTF-8"
+
+
+class _SubscriptionPolicy(_Document, frozen=True, forbid_unknown_fields=True):
+    healthy_retry_policy: _RetryPolicy | None = None
+    sickly_retry_policy: _RetryPolicy | None = None
+    throttle_policy: _ThrottlePolicy | None = None
+    request_policy: _RequestPolicy | None = None
+    guaranteed: bool = False
+
+
+class _Defaults(_Document, frozen=True):
+    default_healthy_retry_policy: _RetryPolicy | None = None
+    default_throttle_policy: _ThrottlePolicy | None = None
+    default_request_policy: _RequestPolicy | None = None
+    disable_subscription_overrides: bool = False
+
+
+class _TopicPolicy(_Document, frozen=True):
+    http: _Defaults = _Defaults()
+
+
+class EffectivePolicy(_Document, frozen=True):
+    """A subscription's policy, completed by that of its topic. It encodes as the `EffectiveDeliveryPolicy`."""
+
+    healthy_retry_policy: _RetryPolicy
+    throttle_policy: _ThrottlePolicy | None
+    request_policy: _RequestPolicy
+    sickly_retry_policy: None = None
+    guaranteed: bool = False
+
+    @property
+    def backoff(self) -> Backoff:
+        """A delay that doubles from the minimum to the maximum, whatever the phases and the backoff function."""
+        retries = self.healthy_retry_policy
+        return Backoff("exponential", retries.min_delay_target * SECOND_MS, retries.max_delay_target * SECOND_MS)
+
+    @property
+    def rate(self) -> Rate | None:
+        """The queue's rate limit."""
+        per_second = self.throttle_policy and self.throttle_policy.max_receives_per_second
+        return Rate(per_second) if per_second else None
+
+
+def effective_policy(own_text: str, topic_text: str = "") -> EffectivePolicy:
+    """Combine two policies. Raises `ValueError` for an invalid `own_text`.
+
+    An invalid policy of the topic is ignored, because releases have accepted any JSON object there.
+    """
+    if len(own_text) > POLICY_CHARACTERS_MAX or not own_text.isascii():
+        raise ValueError(f"it must have at most {POLICY_CHARACTERS_MAX} ASCII characters")
+    own, defaults = msgspec.json.decode(own_text or "{}", type=_SubscriptionPolicy), _Defaults()
+    with suppress(ValueError, RecursionError):
+        defaults = msgspec.json.decode(topic_text or "{}", type=_TopicPolicy).http
+    if defaults.disable_subscription_overrides:
+        own = _SubscriptionPolicy()
+    return EffectivePolicy(
+        own.healthy_retry_policy or defaults.default_healthy_retry_policy or _RetryPolicy(),
+        own.throttle_policy or defaults.default_throttle_policy,
+        own.request_policy or defaults.default_request_policy or _RequestPolicy(),
+    )

@@ -1,0 +1,46 @@
+"""The body and the headers with which a message is posted to the endpoint of an SNS subscription."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import msgspec
+
+from trimaran.api.access.signing import Signer
+from trimaran.api.aws.sns import confirmations
+from trimaran.api.aws.sns.notifications import Signing, encode_notification
+from trimaran.api.push.endpoints import Endpoint
+from trimaran.api.push.payloads import Message
+from trimaran.storage.properties import decode_properties
+from trimaran.storage.subscription_queues import topic_and_subscription
+
+DOTNET_FRAGMENT = "#dotnet"
+"""The end of the URL of an endpoint that parses with the .NET SDK. Any tool can set it, and it is never sent."""
+
+
+def sns_payload(
+    queue: str, endpoint: Endpoint, message: Message, signer: Signer, public_url: str
+) -> tuple[dict[str, str], bytes]:
+    """Return the headers and the body of a request. Signing takes a millisecond, so call this in a thread."""
+    assert endpoint.sns is not None
+    (_, name), arn = topic_and_subscription(queue), endpoint.sns.topic_arn
+    headers = {
+        "x-amz-sns-message-type": "Notification",
+        "x-amz-sns-message-id": message.uuid,
+        "x-amz-sns-topic-arn": arn,
+        "x-amz-sns-subscription-arn": f"{arn}:{name}",
+    }
+    version = decode_properties(message.stored.properties).signature_version
+    if not version:
+        return headers | {"x-amz-sns-rawdelivery": "true"}, bytes(message.stored.body)
+    document = msgspec.json.decode(message.stored.body, type=dict[str, Any])
+    headers |= {"x-amz-sns-message-type": document["Type"], "x-amz-sns-message-id": document["MessageId"]}
+    signing = Signing(signer, public_url.rstrip("/") or endpoint.sns.base_url, endpoint.url.endswith(DOTNET_FRAGMENT))
+    if document["Type"] != confirmations.TYPE:
+        return headers, encode_notification(document, version, name, signing)
+    del headers["x-amz-sns-subscription-arn"]
+    token = confirmations.token_for(endpoint, name, time.time_ns() // 1_000_000 + confirmations.TOKEN_LIFETIME_MS)
+    document["Token"] = token
+    document["SubscribeURL"] = f"{signing.base}/?Action=ConfirmSubscription&TopicArn={arn}&Token={token}"
+    return headers, msgspec.json.encode(document | signing.fields(document, version))

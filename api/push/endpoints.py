@@ -1,0 +1,109 @@
+"""The confidential part of a push target: its validation, and its encryption with the seal key."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+import msgspec
+from yarl import URL
+
+from trimaran.api.access.sealing import SealError, SealFile
+from trimaran.storage.records.push import PushTarget
+
+URL_CHARACTERS_MAX = 2048
+HEADERS_MAX, HEADERS_BYTES_MAX = 32, 8192
+
+_HOST = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+", re.ASCII)
+_PASSWORD = re.compile(r"\A([^/]*//[^/?#:]*:)[^/?#]*@")
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
+_HEADER_VALUE = re.compile(r"[ -~]*", re.ASCII)
+_RESERVED_HEADER = re.compile(
+    r"(webhook|trimaran|proxy)-.*|connection|content-length|expect|host|keep-alive|te|trailer|transfer-encoding|upgrade|via"
+)
+
+
+class SnsDetails(msgspec.Struct, frozen=True):
+    """The facts of an SNS subscription that its records do not have."""
+
+    topic_arn: str
+    """With the subscriber's region and account."""
+    base_url: str
+    """The URL at which the subscriber reached the cluster. --public-url takes precedence."""
+    delivery_policy: str = ""
+
+
+class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The destination and the credentials of a target. It is stored as encrypted JSON, so never rename a field."""
+
+    url: str
+    secret: str
+    """Signs the requests or, in an SNS subscription, the confirmation tokens."""
+    headers: dict[str, str] = {}
+    old_secrets: list[tuple[str, int]] = []
+    """Replaced secrets, each with the Unix time in milliseconds until which it signs too."""
+    sns: SnsDetails | None = None
+
+    def __repr__(self) -> str:
+        """Omit the secrets, because the representation may be logged."""
+        return f"Endpoint({self.origin})"
+
+    @property
+    def origin(self) -> str:
+        """The URL's scheme, host and port."""
+        return str(URL(self.url).origin())
+
+    @property
+    def masked_url(self) -> str:
+        """The URL with its password replaced, as SNS shows it."""
+        return _PASSWORD.sub(r"\1****@", self.url)
+
+
+def seal_endpoint(seal_file: SealFile, queue: str, endpoint: Endpoint) -> bytes:
+    """Encrypt an endpoint for the target of `queue`. Raises `SealError`."""
+    return seal_file.sealer().seal(f"push {queue}", msgspec.json.encode(endpoint).decode())
+
+
+def open_endpoint(seal_file: SealFile, target: PushTarget) -> Endpoint | None:
+    """Decrypt a target's endpoint. Return None if this node lacks the seal key that encrypted it."""
+    try:
+        text = seal_file.sealer().open(f"push {target.queue}", target.settings.endpoint)
+    except SealError:
+        return None
+    return msgspec.json.decode(text, type=Endpoint)
+
+
+def parse_url(text: str) -> URL:
+    """Parse an endpoint's URL. Raises `ValueError`, whose message does not quote it.
+
+    A path and a query in ASCII are sent exactly as they were given, because they may carry a signature.
+    """
+    if len(text) > URL_CHARACTERS_MAX:
+        raise ValueError(f"it has more than {URL_CHARACTERS_MAX} characters")
+    if not text.isprintable() or " " in text or "\\" in text:
+        raise ValueError("it contains a space, a backslash or a control character")
+    try:
+        url = URL(text)
+        is_valid = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.host and url.port
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise ValueError("it is not an http or https URL with a valid host and port")
+    if not text.isascii():
+        return url
+    return URL(f"{url.scheme}://{url.raw_authority}{URL(text, encoded=True).raw_path_qs}", encoded=True)
+
+
+def check_headers(headers: Mapping[str, str]) -> None:
+    """Raise `ValueError` unless a target may add these headers to its requests."""
+    if len(headers) > HEADERS_MAX or sum(len(name) + len(text) for name, text in headers.items()) > HEADERS_BYTES_MAX:
+        raise ValueError(f"at most {HEADERS_MAX} headers with {HEADERS_BYTES_MAX} characters in total are allowed")
+    if len(set(map(str.lower, headers))) < len(headers):
+        raise ValueError("two names differ only in case")
+    for name, text in headers.items():
+        if not _HEADER_NAME.fullmatch(name):
+            raise ValueError("a name is empty, or has a character that HTTP does not allow there")
+        if _RESERVED_HEADER.fullmatch(name.lower()):
+            raise ValueError(f"the header {name} is reserved")
+        if not _HEADER_VALUE.fullmatch(text):
+            raise ValueError(f"the value of {name} is not printable ASCII")

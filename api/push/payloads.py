@@ -1,0 +1,77 @@
+"""The body and the headers with which a message is posted to a push target."""
+
+from __future__ import annotations
+
+import msgspec
+
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.message_format import decode_message
+from trimaran.api.native.message_options import options_out
+from trimaran.api.native.tracing import TRACEPARENT, TRACESTATE, trace_attributes
+from trimaran.api.push.endpoints import Endpoint
+from trimaran.api.push.webhooks import signature_headers
+from trimaran.storage.block import StoredMessage
+from trimaran.storage.operations.receive import Delivery
+from trimaran.storage.properties import decode_properties
+from trimaran.storage.records.push import PushTarget
+
+_JSON = "application/json"
+_check_json = msgspec.json.Decoder(msgspec.Raw).decode
+
+
+class Message(msgspec.Struct, frozen=True):
+    """The message at `position` of a delivery."""
+
+    delivery: Delivery
+    position: int
+    stored: StoredMessage
+    uuid: str
+    """Its `MessageId` in SQS, which is the same for all attempts."""
+
+    @property
+    def id(self) -> int:
+        """Its id in its queue."""
+        return self.delivery.message_id + self.position
+
+
+def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) -> tuple[dict[str, str], bytes]:
+    """Return the headers and the body of a signed request."""
+    properties = decode_properties(message.stored.properties)
+    if target.settings.format == "message":
+        body, content_type = _as_document(target.queue, message), _JSON
+    else:
+        body = bytes(message.stored.body)
+        content_type = "application/octet-stream" if properties.binary else _type_of_text(body)
+    headers = {
+        "content-type": content_type,
+        "trimaran-queue": target.queue,
+        "trimaran-message-id": str(message.id),
+        "trimaran-attempt": str(message.delivery.attempt),
+        **signature_headers(endpoint, message.uuid, body),
+    }
+    if isinstance(parent := properties.attributes.get(TRACEPARENT), str):
+        headers |= trace_attributes(parent, str(properties.attributes.get(TRACESTATE, "")))
+    return headers, body
+
+
+def _type_of_text(body: bytes) -> str:
+    """Only objects and arrays count as JSON, because common frameworks reject a bare number or string."""
+    try:
+        if memoryview(_check_json(body))[0] in b"{[":
+            return _JSON
+    except (msgspec.DecodeError, RecursionError):
+        pass
+    return "text/plain; charset=utf-8"
+
+
+def _as_document(queue: str, message: Message) -> bytes:
+    delivery = message.delivery
+    document = {
+        "queue": queue,
+        "message_id": message.id,
+        **decode_message(message.stored, raw=False),
+        "attempt": delivery.attempt,
+        "timestamp": timestamp(delivery.sent_ms),
+        **options_out(delivery.about, message.position),
+    }
+    return msgspec.json.encode(document)

@@ -1,0 +1,71 @@
+"""Classifies the result of a push request. A reason never quotes the URL or the response, which may hold secrets."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC
+from email.utils import parsedate_to_datetime
+from enum import Enum, auto
+from http import HTTPStatus
+
+import msgspec
+
+from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
+
+
+class Kind(Enum):
+    """The meaning of a result for the message and for the endpoint."""
+
+    DELIVERED = auto()
+    REJECTED = auto()
+    """The endpoint works, and does not accept this message."""
+    FAILED = auto()
+    """Either the message or the endpoint may be the cause."""
+    UNAVAILABLE = auto()
+    """The endpoint, or a proxy, has responded that it cannot serve requests."""
+    UNREACHABLE = auto()
+    """There was no connection, so the message cannot be the cause."""
+    BLOCKED = auto()
+    """This node may not or cannot send the request."""
+    GONE = auto()
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The result of one request."""
+
+    kind: Kind
+    reason: str
+    status: int | None = None
+    pause_ms: int = 0
+    """The pause that the endpoint has asked for."""
+
+
+_KINDS = {
+    **dict.fromkeys(range(200, 300), Kind.DELIVERED),
+    **dict.fromkeys((400, 409, 413, 422), Kind.REJECTED),
+    **dict.fromkeys((429, 502, 503), Kind.UNAVAILABLE),
+    410: Kind.GONE,
+}
+_REASONS = {each.value: f"HTTP {each.value} {each.phrase}" for each in HTTPStatus}
+_SECONDS = re.compile(r"[0-9]+(\.[0-9]+)?", re.ASCII)
+
+
+def result_of(status: int, retry_after: str, now_s: float) -> Result:
+    """Classify a response by its status and its Retry-After header. `now_s` is the Unix time."""
+    reason = _REASONS.get(status) or f"HTTP {status}"
+    if 300 <= status < 400:
+        reason += ": redirects are not followed"
+    pause_ms = _pause_ms(retry_after.strip(), now_s) if status in (429, 503) else 0
+    return Result(_KINDS.get(status, Kind.FAILED), reason, status, pause_ms)
+
+
+def _pause_ms(retry_after: str, now_s: float) -> int:
+    try:
+        if _SECONDS.fullmatch(retry_after):
+            pause_s = float(retry_after)
+        else:
+            at = parsedate_to_datetime(retry_after)
+            pause_s = at.replace(tzinfo=at.tzinfo or UTC).timestamp() - now_s
+    except (ValueError, OverflowError):
+        return 0
+    return round(max(0, min(1000 * pause_s, PUSH_PAUSE_MS_MAX)))

@@ -1,0 +1,225 @@
+"""Routes that set, show, test and delete push targets."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Callable
+
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from trimaran.api.access.audit import add_details
+from trimaran.api.access.sealing import SealError
+from trimaran.api.http.problem import SERVER, Problem, invalid, refused
+from trimaran.api.http.request import integer, queue_name, read, respond
+from trimaran.api.native.submit import query, submit
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
+from trimaran.api.push.context import ALLOW_REMEDY, CHANGE_ATTEMPTS, PUSH, UNREADABLE
+from trimaran.api.push.endpoints import Endpoint, check_headers, open_endpoint, parse_url, seal_endpoint
+from trimaran.api.push.formats import (
+    PushTargetIn,
+    PushTargetOut,
+    PushTargetsOut,
+    PushTrialIn,
+    PushTrialOut,
+    SecretRotationIn,
+    target_out,
+)
+from trimaran.api.push.payloads import Message, webhook_payload
+from trimaran.api.push.responses import Kind
+from trimaran.api.push.sender import Destination
+from trimaran.api.push.webhooks import is_secret, new_secret
+from trimaran.cluster.audit import Detail
+from trimaran.storage.block import StoredMessage
+from trimaran.storage.limits import BATCH_MESSAGES_MAX
+from trimaran.storage.operations.push.commands import DeletePushTarget, PushTargetPut, PutPushTarget, ResumePushTarget
+from trimaran.storage.operations.push.queries import GetPushTarget, ListPushTargets
+from trimaran.storage.operations.receive import Delivery
+from trimaran.storage.operations.refusals import MANAGED_BY_SNS, PUSH_TARGET_CHANGED, PUSH_TARGET_NOT_FOUND, Refused
+from trimaran.storage.records.push import PushSettings, PushTarget
+from trimaran.storage.rights import Right
+from trimaran.storage.subscription_queues import is_subscription_queue
+
+OLD_SECRETS_MAX = 4
+TRIAL_TIMEOUT_MS_MAX = 15_000
+
+
+async def put_push_target(request: web.Request) -> web.Response:
+    """Create or change a queue's push target, and make it active. The secret of a new target is returned only here."""
+    params = await read(request, PushTargetIn)
+    await _check(request, params)
+    given = {name: value for name in params.__struct_fields__ if (value := getattr(params, name)) is not UNSET}
+    limits = {name: given.pop(name) for name in ("timeout_ms", "concurrency", "format") if name in given}
+    generated = new_secret()
+
+    def edit(target: PushTarget | None) -> tuple[Endpoint, PushSettings]:
+        old = _open(request, target) if target else None
+        if old is None and params.url is UNSET:
+            raise invalid("$.url", UNREADABLE if target else "a new target needs a URL", "Give the endpoint's URL.")
+        endpoint = replace(old or Endpoint("", generated), **given)
+        if old and old.headers and params.headers is UNSET and old.origin != endpoint.origin:
+            detail = "the current headers may hold credentials, so they are not sent to another host"
+            raise invalid("$.headers", detail, "Give the headers again, or remove them.")
+        if old and old.secret != endpoint.secret:
+            endpoint = replace(endpoint, old_secrets=[])
+        return endpoint, replace(target.settings if target else PushSettings(b""), **limits)
+
+    put = await _change(request, edit, keeps_health=False)
+    stored = _readable(request, put.target)
+    with_secret = params.secret is UNSET and (put.created or stored.secret == generated)
+    return respond(request, target_out(put.target, stored, with_secret=with_secret), 201 if put.created else 200)
+
+
+async def rotate_push_secret(request: web.Request) -> web.Response:
+    """Replace a target's signing secret. During the overlap, requests are signed with the earlier secrets too."""
+    params = await read(request, SecretRotationIn)
+    _check_secret(params.secret)
+
+    def edit(target: PushTarget | None) -> tuple[Endpoint, PushSettings]:
+        if target is None:
+            raise refused(Refused(PUSH_TARGET_NOT_FOUND))
+        old, now_ms = _readable(request, target), time.time_ns() // 1_000_000
+        secret, end_ms = params.secret or new_secret(), now_ms + params.overlap_ms
+        earlier = [(each, min(until_ms, end_ms)) for each, until_ms in (*old.old_secrets, (old.secret, end_ms))]
+        valid = [(each, until_ms) for each, until_ms in earlier if until_ms > now_ms and each != secret]
+        if len(valid) > OLD_SECRETS_MAX:
+            remedy = "Wait until the oldest expires, or end them all with an overlap of 0."
+            raise invalid("$.overlap_ms", f"{OLD_SECRETS_MAX} earlier secrets still sign", remedy, OLD_SECRETS_MAX)
+        return replace(old, secret=secret, old_secrets=valid), target.settings
+
+    target = (await _change(request, edit, keeps_health=True)).target
+    return respond(request, target_out(target, _readable(request, target), with_secret=params.secret is UNSET))
+
+
+async def get_push_target(request: web.Request) -> web.Response:
+    """Get a queue's push target and its health."""
+    (found, _), headers = await query(request, GetPushTarget(queue_name(request)))
+    return respond(request, target_out(found.target, _open(request, found.target)), headers=headers)
+
+
+async def list_push_targets(request: web.Request) -> web.Response:
+    """List push targets by the name of their queue."""
+    limit = integer(request, "limit", 250, 1, BATCH_MESSAGES_MAX)
+    (page, _), headers = await query(request, ListPushTargets(request.query.get("after", ""), limit))
+    targets = [target_out(each.target, _open(request, each.target)) for each in page.targets]
+    return respond(request, PushTargetsOut(targets), headers=headers)
+
+
+async def resume_push_target(request: web.Request) -> web.Response:
+    """Make a disabled, probing or throttled target active. Messages that have failed still wait for their backoff."""
+    target = (await submit(request, ResumePushTarget(queue_name(request)))).outcome.target
+    return respond(request, target_out(target, _open(request, target)))
+
+
+async def delete_push_target(request: web.Request) -> web.Response:
+    """Delete a queue's push target. Its messages stay, and requests in flight finish."""
+    await submit(request, DeletePushTarget(queue_name(request)))
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def test_push_target(request: web.Request) -> web.Response:
+    """Send one signed trial request from this node. It has the message id 0, and does not affect the queue."""
+    body = (await read(request, PushTrialIn)).body.encode()
+    context, target = request.config_dict[PUSH], (await submit(request, GetPushTarget(_name(request)))).outcome.target
+    endpoint = _readable(request, target)
+    await _check_url(request, endpoint.url)
+    delivery = Delivery(0, 1, 1, time.time_ns() // 1_000_000)
+    message = Message(delivery, 0, StoredMessage(memoryview(body), len(body)), str(uuid.uuid4()))
+    began_s, timeout_s = time.monotonic(), min(target.settings.timeout_ms, TRIAL_TIMEOUT_MS_MAX) / 1000
+    result = await context.sender.post(Destination(endpoint), *webhook_payload(target, endpoint, message), timeout_s)
+    duration_ms, is_delivered = round(1000 * (time.monotonic() - began_s)), result.kind is Kind.DELIVERED
+    return respond(request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, context.router.node))
+
+
+def _name(request: web.Request) -> str:
+    if is_subscription_queue(name := queue_name(request)):
+        raise refused(Refused(MANAGED_BY_SNS))
+    return name
+
+
+async def _check(request: web.Request, params: PushTargetIn) -> None:
+    _check_secret(params.secret)
+    try:
+        check_headers(params.headers or {})
+    except ValueError as error:
+        raise invalid("$.headers", str(error), "Correct or remove the header.") from None
+    if params.url is not UNSET:
+        await _check_url(request, params.url)
+
+
+async def _check_url(request: web.Request, text: str) -> None:
+    try:
+        url = parse_url(text)
+    except ValueError as error:
+        raise invalid("$.url", str(error), "Give a URL such as https://app.example/hooks/mail.") from None
+    if url.password == "****":
+        raise invalid("$.url", "its password is masked", "Give the password, or omit the URL to keep it.")
+    if (refusal := await request.config_dict[PUSH].sender.check_url(url)) is not None:
+        raise Problem(409, "push-not-allowed", "This URL may not be called", f"{refusal.value}.", remedy=ALLOW_REMEDY)
+
+
+def _check_secret(secret: str | UnsetType) -> None:
+    if secret is not UNSET and not is_secret(secret):
+        raise invalid("$.secret", "expected whsec_ and 24 to 64 bytes in base64", "Omit it to get a random one.")
+
+
+def _open(request: web.Request, target: PushTarget) -> Endpoint | None:
+    return open_endpoint(request.config_dict[PUSH].seal_file, target)
+
+
+def _readable(request: web.Request, target: PushTarget) -> Endpoint:
+    if (endpoint := _open(request, target)) is None:
+        raise _seal_problem(UNREADABLE)
+    return endpoint
+
+
+def _seal_problem(cause: str) -> Problem:
+    remedy = "Give every node the same seal key. If that key has been replaced, set the target again with its URL."
+    return Problem(409, "push-seal-key", "This node cannot use the push target", f"{cause}.", remedy=remedy)
+
+
+async def _find(request: web.Request, name: str) -> PushTarget | None:
+    try:
+        return (await submit(request, GetPushTarget(name), is_counted=True)).outcome.target
+    except Problem as problem:
+        if problem.slug != PUSH_TARGET_NOT_FOUND.replace("_", "-"):
+            raise
+    return None
+
+
+async def _change(
+    request: web.Request, edit: Callable[[PushTarget | None], tuple[Endpoint, PushSettings]], *, keeps_health: bool
+) -> PushTargetPut:
+    """Store the result of `edit`, and start over if the target changes meanwhile. Raises `Problem`."""
+    name = _name(request)
+    for _ in range(CHANGE_ATTEMPTS):
+        old = await _find(request, name)
+        endpoint, settings = edit(old)
+        try:
+            settings = replace(settings, endpoint=seal_endpoint(request.config_dict[PUSH].seal_file, name, endpoint))
+            put = (
+                await submit(request, PutPushTarget(name, settings, old.version if old else 0, keeps_health))
+            ).outcome
+        except SealError as error:
+            raise _seal_problem(str(error)) from None
+        except Problem as problem:
+            if problem.slug != PUSH_TARGET_CHANGED.replace("_", "-"):
+                raise
+        else:
+            add_details(request, Detail("host", new=endpoint.origin))
+            return put
+    raise refused(Refused(PUSH_TARGET_CHANGED))
+
+
+_PATH, _ONE = "/v1/queues/{queue}/push", {200: PushTargetOut}
+ROUTES = (
+    Route("GET", "/v1/push-targets", list_push_targets, Right.MANAGE, None, {200: PushTargetsOut}, PAGE),
+    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY]),
+    Route("GET", _PATH, get_push_target, Right.MANAGE, None, _ONE, [CONSISTENCY]),
+    Route("POST", f"{_PATH}/rotate-secret", rotate_push_secret, Right.MANAGE, SecretRotationIn, _ONE, [KEY]),
+    Route("POST", f"{_PATH}/resume", resume_push_target, Right.MANAGE, None, _ONE, [KEY]),
+    Route("POST", f"{_PATH}/test", test_push_target, Right.MANAGE, PushTrialIn, {200: PushTrialOut}),
+    Route("DELETE", _PATH, delete_push_target, Right.MANAGE, None, {204: None}, [KEY]),
+)

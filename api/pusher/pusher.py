@@ -1,0 +1,99 @@
+"""Runs a consumer for each push target in the shards that this node leads.
+
+Leases provide the safety, so it does no harm that two nodes serve a target for a moment after a change of leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from trimaran.api.aws.shared_state import SharedState
+from trimaran.api.push.context import all_pages
+from trimaran.api.pusher.capacity import Capacity
+from trimaran.api.pusher.consumer import Consumer
+from trimaran.api.pusher.target import Target
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.levels import PUSH_LEVEL
+from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.push.queries import GetPushVersion, ListPushTargets, PushTargetInfo
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.shards.operations import ListPart
+
+POLL_S = 0.25
+"""The interval at which a change of the leaders or of the targets is noticed."""
+READ_TIMEOUT_MS = 5000
+SETTLE_S = 1.0
+"""How long a stopping pusher waits for the nacks of the requests that it has aborted."""
+
+
+class Pusher:
+    """The consumers of one node."""
+
+    def __init__(self, shared: SharedState, public_url: str) -> None:
+        self._shared, self._router, self._public_url = shared, shared.push.router, public_url
+        self.capacity = Capacity()
+        self._consumers: dict[int, dict[str, Consumer]] = {}
+        """By shard and queue."""
+        self._versions: dict[int, tuple[int, int, int]] = {}
+        self._running: dict[asyncio.Task[None], Consumer] = {}
+        """Also has the stopped consumers that are finishing their requests."""
+
+    async def run(self) -> None:
+        """Follow the leaders and the targets until cancelled."""
+        while True:
+            await self._shared.push.sender.own_ports.refresh()
+            await asyncio.gather(*map(self._follow, self._router.clients))
+            await asyncio.sleep(POLL_S)
+
+    async def close(self, grace_s: float) -> None:
+        """Stop receiving, and abort the requests that do not finish within `grace_s`. Cancel `run` first."""
+        for step, timeout_s in ((Consumer.stop, grace_s), (Consumer.abort_requests, SETTLE_S)):
+            for consumer in self._running.values():
+                step(consumer)
+            if self._running:
+                await asyncio.wait(self._running, timeout=timeout_s)
+        for task in self._running:
+            task.cancel()
+        await asyncio.gather(*self._running, return_exceptions=True)
+
+    async def _follow(self, shard: int) -> None:
+        client, steps = self._router.client_of(shard), len(self._router.shard_map.steps)
+        report = client.leader_report()
+        if report is None or report.level < PUSH_LEVEL:
+            return
+        if not client.is_on_leader or (shard == 0 and self._router.data_shards):
+            self._versions.pop(shard, None)
+            self._serve(shard, [])
+            return
+
+        async def read(query: Operation) -> Any:
+            outcome = (await self._router.read_local_in(shard, query, timeout_ms=READ_TIMEOUT_MS)).outcome
+            if isinstance(outcome, Refused):  # the shard is being split
+                raise ClusterError("not_done", outcome.code)
+            return outcome
+
+        with suppress(ClusterError):
+            version = ((await read(GetPushVersion())).version, steps, report.term)
+            if version != self._versions.get(shard):
+                self._serve(shard, await all_pages(lambda name: read(ListPart(steps, ListPushTargets(name), shard))))
+                self._versions[shard] = version
+
+    def _serve(self, shard: int, targets: list[PushTargetInfo]) -> None:
+        consumers, wanted = self._consumers.setdefault(shard, {}), {each.target.queue: each for each in targets}
+        for queue in consumers.keys() - wanted.keys():
+            consumers.pop(queue).stop()
+        for queue, info in wanted.items():
+            if queue not in consumers:
+                consumers[queue] = Consumer(self._shared, self.capacity, Target(self._shared, self._public_url, info))
+                task = asyncio.create_task(consumers[queue].run())
+                task.add_done_callback(self._on_exit)
+                self._running[task] = consumers[queue]
+            elif consumers[queue].target.record.version != info.target.version:
+                consumers[queue].change(Target(self._shared, self._public_url, info))
+
+    def _on_exit(self, task: asyncio.Task[None]) -> None:
+        del self._running[task]
+        if not task.cancelled():
+            task.result()  # an unexpected error ends the process, which the supervisor restarts

@@ -1,0 +1,84 @@
+"""One version of a push target: its decrypted endpoint, its breaker, and the requests for its messages."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from trimaran.api.access.signing import Signer
+from trimaran.api.aws.shared_state import SharedState
+from trimaran.api.aws.sns.http_payloads import sns_payload
+from trimaran.api.push.context import UNREADABLE
+from trimaran.api.push.endpoints import open_endpoint
+from trimaran.api.push.payloads import Message, webhook_payload
+from trimaran.api.push.responses import Kind, Result
+from trimaran.api.push.sender import Destination
+from trimaran.api.pusher.breaker import Breaker
+from trimaran.storage.operations.push.commands import ReportPushHealth
+from trimaran.storage.operations.push.queries import PushTargetInfo
+from trimaran.storage.records.push import TargetState
+from trimaran.storage.rules.dead_letters import backoff_ms
+from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettings
+
+DEFAULT_BACKOFF = Backoff(base_ms=5 * SECOND_MS, max_ms=60 * MINUTE_MS)
+"""For a queue without a backoff, which would otherwise retry immediately."""
+
+
+class Target:
+    """A change replaces this object, so the late results of the earlier version do not affect the new one."""
+
+    def __init__(self, shared: SharedState, public_url: str, info: PushTargetInfo) -> None:
+        self._shared, self._public_url = shared, public_url
+        self.info, self.record = info, info.target
+        self.breaker = Breaker(info.target.health, time.monotonic(), time.time_ns() // 1_000_000)
+        self._reported = (info.target.health.state, info.target.health.reason, self.breaker.paused_until_s)
+        self._destination: Destination | None = None
+        self._signer: Signer | None = None
+
+    def open(self) -> Destination | None:
+        """Return the destination. If the seal key cannot decrypt it, record a failure and return None."""
+        if self._destination is None:
+            endpoint = open_endpoint(self._shared.push.seal_file, self.record)
+            if endpoint is None:
+                self.breaker.record(Result(Kind.BLOCKED, UNREADABLE), 0, time.monotonic(), is_probe=True)
+                return None
+            if self.breaker.reason == UNREADABLE:
+                self.breaker.record(Result(Kind.DELIVERED, ""), 0, time.monotonic(), is_probe=True)
+            self._destination = Destination(endpoint)
+        return self._destination
+
+    async def load_signer(self, destination: Destination) -> None:
+        """Get the current key of SNS, if the target needs it, before messages are leased. Raises `ClusterError`."""
+        if destination.endpoint.sns is not None:
+            self._signer = await self._shared.signing_keys.signer()
+
+    async def payload(self, destination: Destination, message: Message) -> tuple[dict[str, str], bytes]:
+        """Return the headers and the body of the request for a message."""
+        if self._signer is None:
+            return webhook_payload(self.record, destination.endpoint, message)
+        arguments = self.record.queue, destination.endpoint, message, self._signer, self._public_url
+        return await asyncio.to_thread(sns_payload, *arguments)
+
+    def retry_delay_ms(self, token: int, message: Message, result: Result) -> int:
+        """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
+        settings, about = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF), message.delivery.about
+        delay_ms = max(backoff_ms(settings, message.delivery.attempt, token, message.id), result.pause_ms)
+        if result.kind in (Kind.FAILED, Kind.UNAVAILABLE) and not (result.pause_ms or (about and about.group)):
+            return max(delay_ms, self.breaker.set_aside_ms(time.monotonic()))
+        return delay_ms
+
+    @property
+    def is_report_due(self) -> bool:
+        """Whether the health differs from the stored one."""
+        return self._health() != self._reported
+
+    async def report(self) -> None:
+        """Store the health. Raises `ClusterError`."""
+        state, reason, paused_until_s = health = self._health()
+        pause_ms, context = max(0, int(1000 * (paused_until_s - time.monotonic()))), self._shared.push
+        report = ReportPushHealth(self.record.queue, self.record.version, state, reason, pause_ms)
+        await context.router.submit(report, timeout_ms=context.timeout_ms)
+        self._reported = health
+
+    def _health(self) -> tuple[TargetState, str, float]:
+        return self.breaker.state(time.monotonic()), self.breaker.reason, self.breaker.paused_until_s

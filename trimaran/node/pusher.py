@@ -1,0 +1,76 @@
+"""The pusher process. It is separate from the gateways, so that neither its load nor its exit affects clients."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import signal
+import sys
+
+import msgspec
+import structlog
+import uvloop
+
+from trimaran.api.access.sealing import SealFile
+from trimaran.api.access.signing_keys import SigningKeys
+from trimaran.api.aws.shared_state import SharedState
+from trimaran.api.push.context import PushContext
+from trimaran.api.pusher.pusher import Pusher
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network.tls import Tls
+from trimaran.cluster.runtime.process import (
+    configure_logging,
+    die_with_parent,
+    exit_on_unhandled_error,
+    fail,
+    forever,
+    raise_descriptor_limit,
+)
+from trimaran.node.config import Config
+from trimaran.node.serve import GatewayConfig, seal_key, tls_files
+
+DESCRIPTORS = 16_384
+"""Enough for the requests in flight, and for the idle connections of the last seconds."""
+GC_THRESHOLDS = (10_000, 2, 2)
+"""Failed requests leave reference cycles in the HTTP client, so unlike in a gateway, no survivors are frozen."""
+
+_log = structlog.get_logger()
+
+
+async def run(config: Config, process: GatewayConfig) -> None:
+    """Deliver until SIGTERM."""
+    loop, stopped, timeout_ms = asyncio.get_running_loop(), asyncio.Event(), config.request_timeout_ms
+    exit_on_unhandled_error(loop)
+    loop.add_signal_handler(signal.SIGTERM, stopped.set)
+    files = tls_files(config, process.unsealed)
+    router = ShardRouter(config.node, f"unix:{process.socket}", None if files is None else Tls(files, config.node))
+    await router.start()
+    seal_file = SealFile(None if process.unsealed else seal_key(config))
+    context = PushContext(router, seal_file, config.push_allow, timeout_ms)
+    pusher = Pusher(SharedState(context, SigningKeys(router, seal_file, timeout_ms)), config.public_url)
+    following = forever(pusher.run())
+    _log.info("pusher started", push_allow=config.push_allow, descriptors=raise_descriptor_limit(DESCRIPTORS))
+    await stopped.wait()
+    following.cancel()
+    await pusher.close(grace_s=timeout_ms / 2000)
+    await context.sender.close()
+    await router.close()
+    _log.info("pusher stopped")
+
+
+def main() -> None:
+    """Run a pusher. The first argument is a `GatewayConfig` as JSON."""
+    process = msgspec.json.decode(sys.argv[1], type=GatewayConfig)
+    die_with_parent(process.parent)
+    config = Config.from_json(process.config)
+    configure_logging(config.log_format, config.log_level, node=config.node, process="pusher")
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+    try:
+        uvloop.run(run(config, process))
+    except Exception as error:
+        fail("pusher failed", error)
+
+
+if __name__ == "__main__":
+    main()
