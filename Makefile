@@ -118,6 +118,10 @@ bench-outbox: $(VENV)/ready
 bench-encryption: $(VENV)/ready
 	$(BIN)/python -m benchmarks.encryption $(ENCRYPTION)
 
+# Measures the rate of HTTP push, and the pusher's memory with 1,000 targets.
+bench-push: $(VENV)/ready
+	$(BIN)/python -m benchmarks.push $(PUSH)
+
 bench-scale: $(VENV)/ready
 	$(BIN)/python -m benchmarks.scale $(SCALE)
 
