@@ -30,8 +30,12 @@ def is_pattern(text: str) -> bool:
 
 
 def matches(pattern: str, name: str) -> bool:
-    """Whether a pattern matches a name. The match never backtracks."""
-    name = matched_name(name)
+    """Whether a pattern matches a name, or the topic's part of the name of a subscription queue."""
+    return matches_whole(pattern, matched_name(name))
+
+
+def matches_whole(pattern: str, name: str) -> bool:
+    """Whether a pattern matches all of a name. The match never backtracks."""
     first, *others = pattern.split("*")
     if not others:
         return name == pattern

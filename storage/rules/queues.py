@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys
+from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
 from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Outcome
@@ -47,7 +48,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 def apply(work: UnitOfWork, operation: QueueOperation) -> Outcome:
     """Create, change, delete or purge a queue."""
-    if is_subscription_queue(operation.queue) and _may_create_or_delete(operation):
+    if work.level >= PUSH_LEVEL and is_subscription_queue(operation.queue) and _may_create_or_delete(operation):
         return Refused(MANAGED_BY_SNS)
     match operation:
         case PutQueue():

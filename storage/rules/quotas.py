@@ -20,7 +20,7 @@ from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.access_keys import touch
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.usage import Kind, is_for_key, message_overhead, put_usage, table, used_by
+from trimaran.storage.work.usage import Kind, is_covered, is_for_key, message_overhead, put_usage, table, used_by
 from trimaran.storage.work.workflows import find_catalog
 
 _NAMED: dict[Kind, tuple[bytes, int]] = {
@@ -97,7 +97,7 @@ def count(state: State, quota: Quota) -> Usage:
         usage = msgspec.structs.replace(used_by(state, holder), stored_bytes=0)
     else:
         for kind, (prefix, start) in _NAMED.items():
-            setattr(usage, kind, sum(matches(holder, key[start:].decode()) for key, _ in state.scan(prefix)))
+            setattr(usage, kind, sum(is_covered(holder, kind, key[start:].decode()) for key, _ in state.scan(prefix)))
     if quota.stored_bytes:
         overhead = message_overhead(state, holder)
         for _, record in state.scan(b"n"):

@@ -16,7 +16,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.refusals import QUOTA_EXCEEDED, SHARE_EXCEEDED, Refused
 from trimaran.storage.records import Quota, Usage
-from trimaran.storage.roles import KEY_ID, matches
+from trimaran.storage.roles import KEY_ID, matches, matches_whole
 from trimaran.storage.work.interfaces import Work
 
 Kind = Literal["queues", "topics", "schedules", "parties"]
@@ -38,11 +38,16 @@ def is_for_key(pattern: str) -> bool:
     return KEY_ID.fullmatch(pattern) is not None
 
 
-def _holders(work: Work, name: str, owner: str) -> list[str]:
+def is_covered(pattern: str, kind: Kind, name: str) -> bool:
+    """Whether a quota's pattern covers a resource. A consumer's id may look like the name of a subscription queue."""
+    return matches(pattern, name) if kind == "queues" else matches_whole(pattern, name)
+
+
+def _holders(work: Work, name: str, owner: str, kind: Kind = "queues") -> list[str]:
     """List the holders that a resource is charged to: its owner, and the quotas whose patterns match its name."""
     holders = [owner] if owner else []
     if work.shard.quotas:
-        holders += [each for each in table(work.state) if not is_for_key(each) and matches(each, name)]
+        holders += [each for each in table(work.state) if not is_for_key(each) and is_covered(each, kind, name)]
     return holders
 
 
@@ -73,7 +78,7 @@ def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | 
     """Charge a new resource to its holders, or return a refusal. The cluster has capacity for `left` more of its
     kind.
     """
-    holders = _holders(work, name, owner)
+    holders = _holders(work, name, owner, kind)
     if not holders:
         return None
     quotas, usages = table(work.state), [used_by(work.state, each) for each in holders]
@@ -91,7 +96,7 @@ def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | 
 
 def give_back(work: Work, kind: Kind, name: str, owner: str) -> None:
     """Release the usage of a deleted resource."""
-    for holder in _holders(work, name, owner):
+    for holder in _holders(work, name, owner, kind):
         usage = used_by(work.state, holder)
         setattr(usage, kind, getattr(usage, kind) - 1)
         put_usage(work, holder, usage)

@@ -11,7 +11,7 @@ from typing import Any, Literal
 import msgspec
 
 from trimaran.storage.levels import SHARDS_LEVEL
-from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
@@ -174,6 +174,11 @@ class ListPart(Returns[Any], frozen=True, tag=149):
     query: Listing
     shard: int | None = None
     """The shard that the gateway expects. Until `EndSplit`, a new shard still has the names of its parent."""
+
+    @property
+    def level_of_values(self) -> int:
+        """See `Returns`."""
+        return level_of(self.query)
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ from trimaran.storage.records.push import Health, PushTarget
 from trimaran.storage.rules.push.subscriptions import confirm, put_http_subscription
 from trimaran.storage.rules.push.versions import remove_target, store_target
 from trimaran.storage.subscription_queues import is_subscription_queue
+from trimaran.storage.work import activity
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -40,7 +41,7 @@ def apply(work: UnitOfWork, operation: PushOperation | ReportPushHealth) -> Outc
         return Refused(MALFORMED)
     if isinstance(operation, PutHttpSubscription):
         return put_http_subscription(work, operation)
-    if work.queue(operation.queue) is None:
+    if (queue := work.queue(operation.queue)) is None:
         return Refused(QUEUE_NOT_FOUND)
     if isinstance(operation, PutPushTarget | DeletePushTarget) and is_subscription_queue(operation.queue):
         return Refused(MANAGED_BY_SNS)
@@ -52,6 +53,7 @@ def apply(work: UnitOfWork, operation: PushOperation | ReportPushHealth) -> Outc
     match operation:
         case DeletePushTarget():
             remove_target(work, operation.queue)
+            activity.touch(work, queue)
         case ResumePushTarget():
             return PushTargetPut(store_target(work, replace(target, health=Health())), created=False)
         case _ if operation.version != target.version:

@@ -2,7 +2,8 @@
 
 A stored link lasts until one of its names is deleted, so it outlives the setting that caused it. That keeps dead
 letters in the shard of their source queue, for example. Settings that name a missing resource store no link:
-`storage.queries.shards` reads them from the settings themselves.
+`storage.queries.shards` reads them from the settings themselves. Nor does a transaction on two subscription queues
+whose names are too long for one key.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import KEY_BYTES_MAX
 from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.limits import LINK_SPAN
 from trimaran.storage.placement import read_placement
@@ -27,8 +29,9 @@ def link(work: Work, names: Sequence[str]) -> None:
     state = work.state
     for position, name in enumerate(names):
         for other in names[position + 1 : position + 1 + LINK_SPAN]:
-            if state.get(keys.link_key(name, other)) is None and _exists(work, other) and _exists(work, name):
-                state.put(keys.link_key(name, other), keys.PRESENT)
+            key = keys.link_key(name, other)
+            if len(key) <= KEY_BYTES_MAX and state.get(key) is None and _exists(work, other) and _exists(work, name):
+                state.put(key, keys.PRESENT)
                 state.put(keys.link_key(other, name), keys.PRESENT)
     if work.ownership is not None and work.ownership.placement.split is not None:
         _record_conflict(work, names)
