@@ -30,6 +30,13 @@ from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, Get
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.publish import Publish, Target
+from trimaran.storage.operations.push import commands as push
+from trimaran.storage.operations.push.queries import (
+    GetPushTarget,
+    GetPushVersion,
+    ListHttpSubscriptions,
+    ListPushTargets,
+)
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.send import Send
@@ -40,9 +47,12 @@ from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, ReadStepInput, ReadWorkflowResult
 from trimaran.storage.options import Options, Plan, Run
+from trimaran.storage.records.push import PushSettings, decode_push_target
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
 from trimaran.storage.records.workflows import decode_workflow
+from trimaran.storage.rules.publish import target_of
 from trimaran.storage.settings import QueueSettings
+from trimaran.storage.subscription_queues import subscription_queue
 
 START_MS = 1_700_000_000_000
 MINUTE_MS, DAY_MS = 60_000, 86_400_000
@@ -81,6 +91,9 @@ class Writer:
     def number(self, queue: str) -> int:
         return keys.read_u32(self.stored(keys.name_key(queue)))
 
+    def push_version(self, queue: str) -> int:
+        return decode_push_target(self.stored(keys.push_target_key(queue))).version
+
 
 def _message_count(operation) -> int:
     if isinstance(operation, UploadWorkflow):
@@ -95,6 +108,7 @@ def scripts() -> list[Script]:
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
+    cases += (_push_targets, _http_subscriptions)
     return [case().script for case in cases]
 
 
@@ -488,6 +502,52 @@ def _interrupted_workflows() -> Writer:
     return log
 
 
+def _push_targets() -> Writer:
+    log, settings = Writer("push targets"), PushSettings(b"sealed")
+    log.queue("q")
+    log.do(RaiseLevel(9), session=0)
+    log.do(push.ResumePushTarget("q"), *(push.PutPushTarget(queue, settings, 0) for queue in ("q", "q", "none")))
+    log.send("q", 3)
+    first = log.push_version("q")
+    log.do(Receive("q", 1, 0, 1, only_wait=True), Receive("q", 1, 0, 2, push_version=first))
+    for state, pause_ms in (("throttled", 5000), ("active", 0), ("failing", 0), ("disabled", 0), ("active", 0)):
+        log.after(1000, times=0)
+        log.do(push.ReportPushHealth("q", log.push_version("q"), state, "reason", pause_ms))
+    log.do(Receive("q", 1, 0, 3, push_version=first), push.ReportPushHealth("q", first, "active", ""))
+    log.do(push.PutPushTarget("q", PushSettings(b"other", 100, 1, "message"), log.push_version("q"), keeps_health=True))
+    log.do(push.ResumePushTarget("q"), queues.PurgeQueue("q"))
+    log.queue("q", delete_unused_after_ms=MINUTE_MS)
+    for pause_ms in (DAY_MS, DAY_MS, 1000):
+        log.after(pause_ms)
+    log.do(push.DeletePushTarget("q"))
+    log.do(push.PutPushTarget("q", settings, 0), queues.DeleteQueue("q"))
+    return log
+
+
+def _http_subscriptions() -> Writer:
+    log, topic, names = Writer("HTTP subscriptions"), "t" * 256, ("0" * 36, "1" * 36)
+    queue, other = (subscription_queue(topic, name) for name in names)
+    puts = [push.PutHttpSubscription(topic, name, PushSettings(b"sealed"), 0, enveloped=False) for name in names]
+    log.queue("dead")
+    log.do(RaiseLevel(9), session=0)
+    log.do(quotas.PutQuota(records.Quota("*t", stored_bytes=100_000)), puts[0], topics.PutTopic(topic), *puts, puts[0])
+    log.do(push.ConfirmHttpSubscription(queue, 1), push.ConfirmHttpSubscription(queue, log.push_version(queue)))
+    log.do(msgspec.structs.replace(puts[0], instead_of=log.push_version(queue), dead_letter_queue="dead"))
+    log.do(queues.PutQueue(queue, QueueSettings()), queues.DeleteQueue(queue), push.DeletePushTarget(queue))
+    log.do(
+        topics.PutSubscription(topic, names[0], "dead"), registrations.PutRegistration("consumer", queue[-42:], "", "")
+    )
+    number = records.decode_topic(log.stored(keys.topic_key(topic))).number
+    subscription = records.decode_subscription(log.stored(keys.subscription_key(number, names[0])))
+    log.do(Publish(topic, 2, targets=[target_of(subscription, [(0, 2)])]))
+    log.do(Receive(queue, 1, 0, 1), Nack(queue, [Claim(1, 1, 1)], give_up=True), redrive.RetryDeadLetter("dead", 1))
+    log.do(Transaction([Ack(queue, []), Ack(other, [])]))
+    log.do(topics.DeleteSubscription(topic, names[1]))
+    log.do(topics.DeleteTopic(topic))
+    log.after(0)
+    return log
+
+
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
@@ -519,6 +579,8 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     )
     yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames())
     yield shards.ListPart(3, queues.ListQueues())
+    yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))
+    yield from map(ListHttpSubscriptions, names(keys.TOPICS))
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
     for queue in names(keys.QUEUE_NAMES):
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))

@@ -30,12 +30,12 @@ class Activity:
         wait_ms = queue.settings.wait_ms if wait_ms < 0 else min(wait_ms, WAIT_MS_MAX)
         self.use(now_ms + wait_ms + queue.settings.delete_unused_after_ms // 10)
 
-    def deletes(self, queue: Queue, now_ms: int) -> bool:
+    def deletes(self, queue: Queue, now_ms: int, *, is_pushed: bool) -> bool:
         """Whether timers that run now delete the queue."""
         period_ms = queue.settings.delete_unused_after_ms
         if not period_ms or now_ms < self.check_ms:
             return False
-        if queue.count("leased") or queue.count("delayed"):
+        if queue.count("leased") or queue.count("delayed") or is_pushed:
             self.use(now_ms)
         if self.is_in_grace:
             return True

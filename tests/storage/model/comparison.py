@@ -47,6 +47,8 @@ from trimaran.storage.operations.messages import (
     MessageStatus,
 )
 from trimaran.storage.operations.publish import Publish, Published, Target
+from trimaran.storage.operations.push.commands import ConfirmHttpSubscription, PutHttpSubscription
+from trimaran.storage.operations.push.queries import GetPushVersion, ListPushTargets
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.receive import MessageMetadata, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
@@ -158,6 +160,7 @@ class ModelComparison(RuleBasedStateMachine):
     def publish(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
         """Publish as a leader does: apply pending changes of subscriptions first, then route."""
         changes = PutTopic | DeleteTopic | PutSubscription | DeleteSubscription
+        changes |= PutHttpSubscription | ConfirmHttpSubscription
         if any(isinstance(requested, changes) for _, _, requested, _ in self.pending):
             self.propose()
         self.publish_without_flush(operation, bodies, more=more)
@@ -303,9 +306,10 @@ class ModelComparison(RuleBasedStateMachine):
         assert dead_lettered_count(self.stores[0]) == self.model.given_up
         links = {keys.read_link(key) for key, _ in self.stores[0].scan(keys.LINKS)}
         assert links == self.model.links.pairs | {(other, name) for name, other in self.model.links.pairs}
-        for name in NAMES:
+        for name in sorted({*NAMES, *self.model.push.targets}):
             self.compare_queue(self.stores[0], name)
         self.compare_schedules(self.stores[0])
+        self.compare_push_targets(self.stores[0])
         self.compare_registrations(self.stores[0])
         # compare the disk store's bodies too; its records are known to be equal
         self.compare_queue(self.stores[1], "a")
@@ -390,6 +394,11 @@ class ModelComparison(RuleBasedStateMachine):
             assert last.message_id > max(live, default=0)
         else:
             assert not live
+
+    def compare_push_targets(self, store: Store) -> None:
+        page, _ = answer(store, ListPushTargets())
+        assert [(each.target.queue, each.target) for each in page.targets] == sorted(self.model.push.targets.items())
+        assert answer(store, GetPushVersion())[0].version == self.model.push.version
 
     def compare_registrations(self, store: Store) -> None:
         kinds: tuple[Kind, ...] = ("producer", "consumer")

@@ -13,11 +13,14 @@ from trimaran.storage.base.protocols import Store
 from trimaran.storage.limits import KEY_BYTES
 from trimaran.storage.lookup import find_chunk, find_queue
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.placement import listed
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import Extras
+from trimaran.storage.records.push import decode_push_target
 from trimaran.storage.rules import quotas
 from trimaran.storage.rules.filter_indexes import find_filter_index
 from trimaran.storage.rules.schedules import has_alarm
+from trimaran.storage.subscription_queues import PENDING_PATTERN, is_subscription_queue
 from trimaran.storage.work import usage
 from trimaran.storage.work.bitmaps import bits_of, marked
 from trimaran.storage.work.segments import message_sizes, tally
@@ -161,6 +164,7 @@ def check_records(store: Store) -> None:
         topic.number: topic for topic in map(records.decode_topic, (value for _, value in store.scan(keys.TOPICS)))
     }
     assert shard.topics == len(topics)
+    check_push_targets(store, {queue.name for queue in queues.values()}, topics)
     for number, topic in topics.items():
         assert topic.subscriptions == sum(1 for _ in store.scan(keys.subscription_prefix(number)))
         assert topic.routes == sum(1 for _ in store.scan(keys.routes_prefix(number)))
@@ -179,6 +183,22 @@ def check_records(store: Store) -> None:
 def timers_of_kind(store: Store, wanted: bytes) -> set[tuple[int, bytes]]:
     """The due times and subjects of all timers of one kind."""
     return {(due_ms, subject) for due_ms, kind, subject in timers_of(store) if kind == wanted}
+
+
+def check_push_targets(store: Store, queues: set[str], topics: Mapping[int, records.Topic]) -> None:
+    """A target has a queue and a unique version. An HTTP subscription, its queue and its target exist together."""
+    targets = {each.queue: each for each in (decode_push_target(value) for _, value in store.scan(keys.PUSH_TARGETS))}
+    assert targets.keys() <= queues
+    versions = {each.version for each in targets.values()}
+    assert len(versions) == len(targets)
+    assert max(versions, default=0) <= int.from_bytes(store.get(keys.PUSH_VERSION_KEY) or b"")
+    is_served = listed(store)  # the cleanup after a split deletes queues before their topics
+    subscriptions = (records.decode_subscription(value) for _, value in of_queues(store, keys.SUBSCRIPTIONS, topics))
+    assert {name: targets[name].is_pending for name in queues if is_subscription_queue(name) and is_served(name)} == {
+        each.queue: each.pattern == PENDING_PATTERN
+        for each in subscriptions
+        if is_subscription_queue(each.queue) and is_served(each.queue)
+    }
 
 
 def check_lifetimes(store: Store, queues: Mapping[int, records.Queue]) -> None:

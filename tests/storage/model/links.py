@@ -6,6 +6,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING
 
 from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.push.commands import PutHttpSubscription
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.redrive import StartRedrive
 from trimaran.storage.operations.schedules import PutSchedule
@@ -38,6 +39,8 @@ class Links:
                 self.join(operation.queue, operation.settings.dead_letter_queue)
             case PutSubscription():
                 self.join(operation.topic, operation.queue, operation.dead_letter_queue)
+            case PutHttpSubscription():
+                self.join(operation.topic, operation.dead_letter_queue)
             case PutSchedule():
                 self.join(operation.schedule, operation.plan.queue, operation.plan.topic)
             case StartRedrive():

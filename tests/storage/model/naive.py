@@ -17,6 +17,7 @@ from tests.storage.model.filter_indexes import Indexing
 from tests.storage.model.idempotency import IdempotencyRecords
 from tests.storage.model.lifetimes import Lifetimes
 from tests.storage.model.links import Links
+from tests.storage.model.push import Push
 from tests.storage.model.quotas import Quotas
 from tests.storage.model.receiving import Receiving
 from tests.storage.model.redrive import Redrives
@@ -37,6 +38,7 @@ from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.publish import Publish
+from trimaran.storage.operations.push.commands import PushOperation, ReportPushHealth
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut, QueuePutWhilePaused
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
@@ -73,6 +75,7 @@ class Naive:
         self.receiving = Receiving(self)
         self.lifetimes = Lifetimes(self)
         self.topics = Topics(self)
+        self.push = Push(self)
         self.sessions: dict[int, Session] = {}
         self.keys = IdempotencyRecords(self)
         self.schedules = Schedules(self)
@@ -114,6 +117,10 @@ class Naive:
     def dispatch(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
         if self.restores.refuses(operation):
             return Refused(refusals.CLUSTER_PAUSED)
+        if self.push.is_reserved_for_sns(operation):
+            return Refused(refusals.MANAGED_BY_SNS)
+        if isinstance(operation, PushOperation | ReportPushHealth):
+            return self.push.do(operation)
         match operation:
             case Keyed():
                 return self.keyed(operation, bodies, actual)
@@ -182,6 +189,7 @@ class Naive:
                 return Refused(refusals.QUEUE_CHANGED)
             case DeleteQueue():
                 del self.queues[operation.queue]
+                self.push.remove(operation.queue)
                 if operation.pause:
                     self.reserved_names[operation.queue] = self.now_ms + limits.QUEUE_PAUSE_MS
                 return Done()
@@ -269,6 +277,7 @@ class Naive:
             is_filed_otherwise = queue.settings.ageing_ms != settings.ageing_ms
             queue.settings, queue.changed_ms = settings, self.now_ms
             queue.activity.start(queue, self.now_ms, is_new=False)
+            self.push.change(operation.queue)
             if settings.rate is None:
                 queue.bucket = Bucket()
             if settings.group_rate is None:
@@ -533,7 +542,11 @@ class Naive:
             for group in {message.group for message in queue.messages if message.grouped}:
                 queue.touch(group, now_ms)
             queue.dedups = {dedup: known for dedup, known in queue.dedups.items() if known[1] > now_ms}
-        self.queues = {name: queue for name, queue in self.queues.items() if not queue.activity.deletes(queue, now_ms)}
+        self.queues = {
+            name: queue
+            for name, queue in self.queues.items()
+            if not queue.activity.deletes(queue, now_ms, is_pushed=name in self.push.targets)
+        }
         self.links.drop_deleted()
         self.indexing.due()
         self.keys.due()

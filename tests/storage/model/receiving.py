@@ -26,6 +26,10 @@ class Receiving:
     def receive(self, queue: Queue, operation: Receive, actual: Outcome) -> Outcome:
         settings, now_ms = queue.settings, self._naive.now_ms
         until_ms = now_ms + (operation.lease_ms or settings.lease_ms)
+        if operation.push_version not in (0, self._naive.push.version_of(operation.queue)):
+            return Refused(refusals.PUSH_TARGET_CHANGED)
+        if operation.only_wait:
+            return Received(operation.token, until_ms, [], backlog=True)
         if settings.paused:
             return Received(operation.token, until_ms, [])
         asks = bool(operation.filter or operation.filter_index)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from tests.storage.model.push import MARK, PENDING
 from trimaran.storage.limits import TOPIC_DEDUP_MS
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
@@ -83,10 +84,13 @@ class Topics:
         match operation:
             case DeleteTopic():
                 del self.known[operation.topic]
+                for subscription in topic.subscriptions.values():
+                    self.model.push.unsubscribed(subscription)
                 return Done()
             case DeleteSubscription():
-                if topic.subscriptions.pop(operation.name, None) is None:
+                if operation.name not in topic.subscriptions:
                     return Refused(refusals.SUBSCRIPTION_NOT_FOUND)
+                self.model.push.unsubscribed(topic.subscriptions.pop(operation.name))
                 return Done()
             case PutSubscription():
                 queue, old = self.model.queues.get(operation.queue), topic.subscriptions.get(operation.name)
@@ -94,6 +98,8 @@ class Topics:
                     return Refused(refusals.QUEUE_NOT_FOUND)
                 if queue is not None and self.destination(topic, operation.queue) is None:
                     return Refused(refusals.TOPIC_KIND)
+                if old is not None and MARK in old.queue:
+                    return Refused(refusals.MANAGED_BY_SNS)
                 if operation.instead_of != -1 and operation.instead_of != topic.versions.get(operation.name, 0):
                     return Refused(refusals.SUBSCRIPTION_CHANGED)
                 new = topic.subscriptions[operation.name] = msgspec.structs.replace(
@@ -116,6 +122,8 @@ class Topics:
         before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.registrations.known), []
         served: set[tuple[str, int]] = set()
         for name, subscription in sorted(topic.subscriptions.items()):
+            if MARK in subscription.queue and subscription.pattern == PENDING:
+                continue
             queue, instead = (
                 self.destination(topic, each) for each in (subscription.queue, subscription.dead_letter_queue)
             )
