@@ -20,6 +20,7 @@ PRIVATE_NAMES: dict[type, str] = {
     web.Request: "_match_info _message _payload_writer _read_bytes",
     web.Server: "_kwargs _loop",
     web.AppRunner: "_make_server",
+    aiohttp.TCPConnector: "_factory",
     StreamReader: "_size",
     RawRequestMessage: "_replace",
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from ipaddress import ip_address
 
 import msgspec
 from yarl import URL
@@ -15,6 +16,7 @@ URL_CHARACTERS_MAX = 2048
 HEADERS_MAX, HEADERS_BYTES_MAX = 32, 8192
 
 _HOST = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+", re.ASCII)
+_NUMERIC_HOST = re.compile(r"[0-9.]+|.*:.*")
 _PASSWORD = re.compile(r"\A([^/]*//[^/?#:]*:)[^/?#]*@")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
 _HEADER_VALUE = re.compile(r"[ -~]*", re.ASCII)
@@ -85,6 +87,8 @@ def parse_url(text: str) -> URL:
     try:
         url = URL(text)
         is_valid = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.host and url.port
+        if _NUMERIC_HOST.fullmatch(url.raw_host or ""):
+            ip_address(url.raw_host or "")  # rejects spellings such as 127.1
     except ValueError:
         is_valid = False
     if not is_valid:

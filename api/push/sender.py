@@ -20,6 +20,7 @@ from yarl import URL
 
 from trimaran import __version__
 from trimaran.api.push.allow_list import AllowList, Refusal
+from trimaran.api.push.connector import BoundedConnector
 from trimaran.api.push.endpoints import Endpoint, parse_url
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.responses import Kind, Result, result_of
@@ -98,16 +99,12 @@ class Sender:
 
     def _open_socket(self, scheme: str, info: aiohttp.AddrInfoType) -> socket.socket:
         family, kind, protocol, _, (host, port, *_) = info
-        try:
-            refusal = self._check(host, port, scheme)
-        except ValueError:  # a spelling such as 127.1, which the system would accept
-            refusal = Refusal.NOT_LISTED
-        if refusal is not None:
+        if (refusal := self._check(host, port, scheme)) is not None:
             raise OSError(_ERROR_NUMBERS[refusal], refusal.value)
         return socket.socket(family, kind, protocol)
 
     def _open_session(self, scheme: str) -> aiohttp.ClientSession:
-        connector = aiohttp.TCPConnector(
+        connector = BoundedConnector(
             limit=0,
             keepalive_timeout=KEEP_ALIVE_S,
             resolver=Resolver(),  # with a shared pool of threads, a few slow names would delay all others
