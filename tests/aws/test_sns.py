@@ -525,7 +525,7 @@ async def test_native_subscription_is_visible_in_sns_and_keeps_its_pattern(aws: 
         AttributeName="FilterPolicy",
         AttributeValue='{"a": ["b"]}',
     )
-    found = await subscription_actions._find(_call(aws), "news", "mine")
+    found = await subscription_actions.find_subscription(_call(aws), "news", "mine")
     assert (found.pattern, found.filter, found.enveloped) == ("orders.#", '{"a": ["b"]}', False)
 
 

@@ -156,7 +156,11 @@ def test_valid_subscriptions_are_accepted() -> None:
     ("params", "code", "error_text"),
     [
         (subscription(protocol="test"), "InvalidParameter", "Amazon SNS does not support this protocol string: test"),
-        (subscription(protocol="email"), "InvalidParameter", "email is not supported here, only sqs is"),
+        (
+            subscription(protocol="email"),
+            "InvalidParameter",
+            "email is not supported here, only sqs, http and https are",
+        ),
         (subscription(endpoint=None), "NotFound", "Endpoint not specified in subscription"),
         (subscription(endpoint="http://a/0/jobs"), "InvalidParameter", "Invalid parameter: SQS endpoint ARN"),
         (

@@ -1,0 +1,190 @@
+"""Push on real nodes: kills and splits under load, AWS's validator, and the newcomer's page."""
+
+import asyncio
+import itertools
+import json
+import os
+import re
+import signal
+import ssl
+import sys
+from collections import defaultdict
+from functools import partial
+from pathlib import Path
+
+import aiohttp
+import boto3
+import pytest
+from standardwebhooks import Webhook
+
+from tests.api.test_https import Place
+from tests.clients import npm
+from tests.manual.pages import ROOT, code_blocks
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, eventually, free_ports
+from tests.push.receiver import receiver
+from tests.shards.cluster import ShardedCluster
+from trimaran.node.certificates import CA_CERT
+
+pytestmark = pytest.mark.processes
+ALLOW = ("--push-allow", "loopback")
+QUEUES, GROUPS = ("mail", "shop"), 8
+
+
+@pytest.mark.extended
+async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, hook):
+    accepted, sent, secrets, stopping = defaultdict(list), {}, {}, asyncio.Event()
+
+    def respond(request, post):
+        queue = post.headers["trimaran-queue"]
+        group, number = Webhook(secrets[queue]).verify(post.body, dict(post.headers))
+        if len(hook.posts) % 17 == 0:
+            return 500
+        accepted[queue, group].append(number)
+        return 200
+
+    async def produce(queue):
+        for number in itertools.takewhile(lambda _: not stopping.is_set(), itertools.count()):
+            batch = [{"body": json.dumps([group, number]), "group": str(group)} for group in range(GROUPS)]
+            await eventually(partial(is_sent, queue, batch, f"{queue}{number}"), "a send succeeds")
+            sent[queue] = number + 1
+            await eventually(partial(has_reached, {queue: number - 20}), "the backlog is short")
+
+    async def is_sent(queue, batch, key):
+        path = f"/v1/queues/{queue}/messages"
+        return (await cluster.call(next(names), "POST", path, {"messages": batch}, Idempotency_Key=key))[0] in (
+            200,
+            201,
+        )
+
+    async def has_reached(counts):
+        return all(len(set(accepted[queue, group])) >= counts[queue] for queue in counts for group in range(GROUPS))
+
+    async def progress():
+        await eventually(
+            partial(has_reached, {queue: sent.get(queue, 0) + 5 for queue in QUEUES}), "deliveries continue"
+        )
+
+    hook.respond = respond
+    async with ShardedCluster(tmp_path, extra=ALLOW) as cluster, asyncio.TaskGroup() as tasks:
+        names = itertools.cycle(cluster.nodes)
+        for queue in QUEUES:
+            await cluster.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": True, "backoff": {"base_ms": 10}})
+            secrets[queue] = (
+                await cluster.ok("n1", "PUT", f"/v1/queues/{queue}/push", {"url": hook.url, "timeout_ms": 3000})
+            )["secret"]
+        producers = [tasks.create_task(produce(queue)) for queue in QUEUES]
+        await progress()
+        leader = cluster.nodes[await cluster.leader()]
+        os.kill(leader.pusher(), signal.SIGKILL)
+        await progress()
+        assert leader.process.poll() is None
+        await cluster.change("enable", nodes=list(cluster.nodes))
+        await progress()
+        await cluster.change("split", patterns=["shop"])
+        await cluster.healthy()
+        leader = cluster.nodes[(await cluster.ok("n1", "GET", "/v1/shards"))["shards"][2]["leader"]]
+        await asyncio.to_thread(leader.kill)
+        await progress()
+        leader.start()
+        await cluster.healthy()
+        for name in cluster.nodes:
+            await cluster.restart(name)
+        stopping.set()
+        await asyncio.gather(*producers)
+        await eventually(partial(has_reached, sent), "everything is delivered")
+        assert [each["queue"] for each in (await cluster.ok("n2", "GET", "/v1/push-targets"))["push_targets"]] == [
+            *QUEUES
+        ]
+        assert all(len(set(each.values())) == 1 for each in (await cluster.digests()).values())
+    for (queue, _), numbers in accepted.items():
+        assert [number for number, _ in itertools.groupby(numbers)] == list(range(sent[queue]))
+    assert not re.findall(
+        r".*(?:unexpected error|did not stop in time).*",
+        "".join(each.log.read_text() for each in cluster.nodes.values()),
+    )
+
+
+async def test_own_ports_are_refused_and_different_allow_lists_are_reported(tmp_path, hook):
+    async def reports(code):
+        return code in str(await cluster.ok("n1", "GET", "/v1/problems"))
+
+    async def refuses(url):
+        return "own ports" in str(await cluster.call("n1", "PUT", "/v1/queues/jobs/push", {"url": url}))
+
+    cluster = Cluster(tmp_path, extra=LONG_TIMEOUTS)
+    cluster.nodes["n1"].argv += ALLOW
+    async with cluster:
+        await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})
+        await eventually(partial(reports, "push-allow-differs"), "the difference is reported")
+        await cluster.ok("n1", "PUT", "/v1/queues/jobs/push", {"url": hook.url})
+        await eventually(partial(reports, "Push is off on n2, n3"), "the nodes are named")
+        for each in cluster.nodes.values():
+            await eventually(partial(refuses, each.url), "the HTTP port is refused")
+            assert await refuses(f"http://{each.raft}")
+        assert [each.pusher() is not None for each in cluster.nodes.values()] == [True, False, False]
+
+
+@pytest.mark.skipif(npm.skip_reason() is not None, reason=str(npm.skip_reason()))
+async def test_validator_of_aws_accepts_https_deliveries_to_a_boto3_subscription(tmp_path, monkeypatch):
+    place, tls = Place(tmp_path / "ca"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(place.cert, place.key)
+    for variable in ("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"):
+        monkeypatch.setenv(variable, str(place.directory / CA_CERT))
+
+    async def forward(request, post):
+        async with aiohttp.request("GET", url + post.target) as response:
+            return aiohttp.web.Response(status=response.status, body=await response.read())
+
+    async with (
+        receiver(forward, tls) as proxy,
+        receiver(tls=tls) as hook,
+        Cluster(tmp_path, 1, (*ALLOW, *LONG_TIMEOUTS, "--public-url", proxy.url)) as cluster,
+    ):
+        url = cluster.nodes["n1"].url
+        sns = boto3.client("sns", "eu-west-1", endpoint_url=url, aws_access_key_id="any", aws_secret_access_key="any")
+        for version in (1, 2):
+            topic = sns.create_topic(Name=f"v{version}", Attributes={"SignatureVersion": str(version)})["TopicArn"]
+            sns.subscribe(TopicArn=topic, Protocol="https", Endpoint=hook.url)
+            asked = await hook.wait_for(2 * version - 1)
+            async with cluster.http.get(asked.json["SubscribeURL"], ssl=place.tls_context()) as response:
+                assert topic in await response.text()
+            sns.publish(TopicArn=topic, Subject="Grüße", Message='two\n"lines" 🚢')
+            await hook.wait_for(2 * version)
+        bodies = [each.body.decode() for each in hook.posts]
+        bodies.append(bodies[0].replace("&Token=", "&Token=0"))
+        async with npm.story(tmp_path / "js.log", ("any", "any"), "validate.mjs", proxy.url[8:], *bodies) as story:
+            output, _ = await asyncio.wait_for(story.communicate(), 60)
+    assert json.loads(output) == ["valid"] * 4 + ["The message signature is invalid."]
+
+
+async def test_first_webhook_page_works_as_written(tmp_path):
+    (port,), log = free_ports(1), tmp_path / "hook.log"
+    page = (ROOT / "docs/start/webhooks.md").read_text().replace("8000", str(port))
+    create, program, _, send, schedule = (block.text for block in code_blocks(page))
+
+    async def shell(script):
+        process = await asyncio.create_subprocess_exec(
+            "sh", "-ec", script, env=environment, stdout=asyncio.subprocess.PIPE
+        )
+        output, _ = await process.communicate()
+        assert process.returncode == 0, output
+        return output.decode()
+
+    async def has_printed(*texts):
+        return all(text in log.read_text() for text in texts)
+
+    async with Cluster(tmp_path, 1, (*ALLOW, *LONG_TIMEOUTS)) as cluster:
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        environment = os.environ | {"TRIMARAN_URL": cluster.nodes["n1"].url, "PATH": path, "HOME": str(tmp_path)}
+        environment["WEBHOOK_SECRET"] = re.search(r"whsec_\S+", await shell(create))[0]
+        with log.open("w") as output:
+            handler = await asyncio.create_subprocess_exec(
+                sys.executable, "-uc", program, env=environment, stdout=output
+            )
+        try:
+            await eventually(partial(has_printed, "Running on"), "the handler listens")
+            await shell(send + schedule + schedule.replace('--cron "* * * * *"', "--every 1s"))
+            await eventually(partial(has_printed, "trimaran.test", "Welcome aboard", "Digest"), "all are verified")
+        finally:
+            handler.kill()
+            await handler.wait()

@@ -1,0 +1,123 @@
+"""Single requests to endpoints that misbehave."""
+
+import asyncio
+import socket
+import ssl
+from contextlib import suppress
+
+import pytest
+from aiohttp import web
+
+from tests.api.fake_client import FakeClient
+from tests.api.test_https import Place
+from tests.push.receiver import hang, receiver
+from trimaran.api.push.allow_list import AllowList, Refusal
+from trimaran.api.push.endpoints import Endpoint
+from trimaran.api.push.own_ports import OwnPorts
+from trimaran.api.push.responses import Kind
+from trimaran.api.push.sender import Destination, Sender
+from trimaran.cluster.network.wire import MemberReport
+
+
+async def post(url, allow="loopback", timeout_s=30, member="", times=1):
+    router = FakeClient()
+    router.links.members, router.self_checks = [MemberReport("n2", member, True)], dict
+    sender = Sender(AllowList.parse(allow), OwnPorts(router))
+    await sender.own_ports.refresh()
+    try:
+        return [await sender.post(Destination(Endpoint(url, "")), {}, b"x", timeout_s) for _ in range(times)][-1]
+    finally:
+        await sender.close()
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "0x7f000001"])
+async def test_no_spelling_of_a_refused_address_is_called(hook, host):
+    result = await post(hook.url.replace("127.0.0.1", host), allow="public,10.0.0.0/8")
+    assert (result.kind, result.reason, hook.posts) == (Kind.BLOCKED, Refusal.NOT_LISTED.value, [])
+
+
+async def test_port_of_a_member_is_refused(hook):
+    result = await post(hook.url, member=hook.url.replace("http://127.0.0.1", "localhost"))
+    assert (result.reason, hook.posts) == (Refusal.OWN_PORT.value, [])
+
+
+@pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
+async def test_redirects_cookies_and_proxies_are_ignored(hook, status, monkeypatch):
+    async with receiver() as other:
+        monkeypatch.setenv("http_proxy", other.url)
+        monkeypatch.setenv("no_proxy", "")
+        hook.respond = lambda *_: web.Response(status=status, headers={"Location": other.url, "Set-Cookie": "a=b"})
+        result = await post(hook.url.replace("127.0.0.1", "localhost"), times=2)
+    assert (result.kind, result.status, other.posts) == (Kind.FAILED, status, [])
+    assert "Cookie" not in hook.posts[1].headers
+
+
+async def test_url_is_sent_unchanged_with_its_credentials_as_a_header(hook):
+    await post(hook.url.replace("//", "//us%40er:p%C3%A4%3A@") + "/a%2Fb/%7e?sig=a%2Bb%3D&p=%2F#part")
+    (request,) = hook.posts
+    assert (request.target, request.headers["Authorization"]) == (
+        "/a%2Fb/%7e?sig=a%2Bb%3D&p=%2F",
+        "Basic dXNAZXI6cMOkOg==",
+    )
+
+
+@pytest.mark.parametrize(
+    ("head", "repeated", "reason"),
+    [
+        (b"HTTP/1.1 200 secret\r\n\r\n", b"x" * 65536, "HTTP 200 OK"),
+        (b"HTTP/1.1 500 secret\r\nTransfer-Encoding: chunked\r\n\r\n", b"1\r\nx\r\n", "HTTP 500 Internal Server Error"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", None, "HTTP 200 OK"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx", b"", "HTTP 200 OK"),
+        (b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 1\r\n\r\nx", b"", "HTTP 200 OK"),
+        (b"HTTP/1.1 200 OK\r\n", b"X: secret\r\n", "the response is not valid HTTP"),
+        (b"", b"HTTP/1.1 102 Processing\r\n\r\n" * 100, "the response is not valid HTTP"),
+        (b"", b"HTTP/1.1 204 OK\r\n\r\n" * 9999, "HTTP 204 No Content"),
+        (b"SSH-2.0-secret\r\n", b"", "the response is not valid HTTP"),
+        (b"", b"", "the connection was closed before the response"),
+    ],
+    ids=[
+        "endless",
+        "chunks",
+        "stalled",
+        "truncated",
+        "not gzip",
+        "headers",
+        "interim",
+        "surplus",
+        "not HTTP",
+        "closed",
+    ],
+)
+async def test_endless_or_broken_response_ends_without_being_quoted(head, repeated, reason):
+    closed = asyncio.Event()
+
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\nx")
+        with suppress(ConnectionError):
+            writer.write(head)
+            while repeated:
+                writer.write(repeated)
+                await asyncio.gather(writer.drain(), asyncio.sleep(0))
+            if repeated is None:
+                await reader.read()
+        writer.close()
+        closed.set()
+
+    async with asyncio.timeout(20), await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        assert (await post(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout_s=600)).reason == reason
+        await closed.wait()
+
+
+async def test_network_failures_are_named(hook, tmp_path):
+    place, tls = Place(tmp_path / "ca"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(place.cert, place.key)
+    async with receiver(tls=tls) as untrusted:
+        assert (await post(untrusted.url)).reason.startswith("the certificate was rejected: unable to get")
+    assert (await post(hook.url.replace("http", "https"))).reason == "the TLS handshake failed"
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        assert (
+            await post(f"http://127.0.0.1:{unused.getsockname()[1]}")
+        ).reason == "cannot connect: Connection refused"
+    hook.respond = hang
+    assert (await post(hook.url, timeout_s=2)).reason == "no response within 2 s"

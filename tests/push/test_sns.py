@@ -1,0 +1,192 @@
+"""SNS subscriptions of HTTP endpoints."""
+
+import json
+
+import aiohttp
+import pytest
+
+from tests.aws.callers import RefusedError
+from trimaran.api.access.sealing import make
+from trimaran.api.aws.sns import confirmations
+
+TOPIC, DEAD = "arn:aws:sns:us-east-1:000000000000:news", "arn:aws:sqs:us-east-1:000000000000:dead"
+ONE_ATTEMPT = {
+    "DeliveryPolicy": '{"healthyRetryPolicy": {"numRetries": 0}}',
+    "RedrivePolicy": json.dumps({"deadLetterTargetArn": DEAD}),
+}
+
+
+@pytest.fixture(autouse=True)
+async def resources(node):
+    await node.sns("CreateTopic", Name="news")
+    await node.sqs("CreateQueue", QueueName="dead")
+
+
+async def subscribe(node, url, **attributes):
+    """Return the subscription's ARN and its queue."""
+    arguments = {"Protocol": "http", "Endpoint": url, "ReturnSubscriptionArn": True, "Attributes": attributes}
+    arn = (await node.sns("Subscribe", TopicArn=TOPIC, **arguments))["SubscriptionArn"]
+    return arn, f"news~sns-{arn.rpartition(':')[2]}"
+
+
+async def visit(url):
+    async with aiohttp.request("GET", url) as response:
+        return response.status
+
+
+async def confirmed(node, hook, suffix="", **attributes):
+    found = await subscribe(node, hook.url + suffix, **attributes)
+    assert await visit((await hook.wait_for(1)).json["SubscribeURL"]) == 200
+    await node.drained(found[1])
+    hook.posts.clear()
+    return found
+
+
+async def test_nothing_is_routed_before_the_confirmation(node, hook):
+    async def state():
+        (listed,) = (await node.sns("ListSubscriptions"))["Subscriptions"]
+        counts = (await node.sns("GetTopicAttributes", TopicArn=TOPIC))["Attributes"]
+        assert (listed["Protocol"], listed["Endpoint"]) == ("http", hook.url)
+        return listed["SubscriptionArn"], counts["SubscriptionsPending"], counts["SubscriptionsConfirmed"]
+
+    request = {"TopicArn": TOPIC, "Protocol": "http", "Endpoint": hook.url}
+    assert (await node.sns("Subscribe", **request))["SubscriptionArn"] == "pending confirmation"
+    asked = await hook.wait_for(1)
+    assert asked.headers["x-amz-sns-message-type"] == asked.json["Type"] == "SubscriptionConfirmation"
+    await node.sns("Publish", TopicArn=TOPIC, Message="early")
+    assert await state() == ("PendingConfirmation", "1", "0")
+    arn = (await node.sns("ConfirmSubscription", TopicArn=TOPIC, Token=asked.json["Token"]))["SubscriptionArn"]
+    assert await state() == ((await node.sns("Subscribe", **request))["SubscriptionArn"], "0", "1")
+    published = await node.sns("Publish", TopicArn=TOPIC, Message="late")
+    post = await hook.wait_for(2)
+    assert (post.json["Message"], post.headers["Content-Type"]) == ("late", "text/plain; charset=UTF-8")
+    assert (post.headers["x-amz-sns-message-id"], post.headers["x-amz-sns-subscription-arn"]) == (
+        published["MessageId"],
+        arn,
+    )
+    assert post.json["UnsubscribeURL"].endswith(arn)
+
+
+async def test_only_a_current_token_confirms_and_it_needs_no_access_key(node, hook, monkeypatch):
+    arn, _ = await subscribe(node, hook.url)
+    await hook.wait_for(1)
+    await node.sns("Unsubscribe", SubscriptionArn=arn)
+    for count, lifetime_ms in ((2, -1), (3, 600_000)):
+        monkeypatch.setattr(confirmations, "TOKEN_LIFETIME_MS", lifetime_ms)
+        await subscribe(node, hook.url)
+        await hook.wait_for(count)
+    deleted, expired, valid = (each.json["SubscribeURL"] for each in hook.posts)
+    await node.ok("POST", "/v1/keys", {"roles": ["admin"]})
+    extended = expired[:-76] + "f" * 12 + expired[-64:]
+    assert [await visit(each) for each in (deleted, expired, extended, valid[:-1], valid, valid)] == [400] * 4 + [
+        200
+    ] * 2
+    assert [
+        await visit(each)
+        for each in (f"{valid}&Action=DeleteTopic", valid.replace("ConfirmSubscription", "DeleteTopic"))
+    ] == [403] * 2
+
+
+async def test_raw_delivery_and_filters_survive_other_changes(node, hook):
+    arn, queue = await confirmed(node, hook, FilterPolicyScope="MessageBody", FilterPolicy='{"a": [1]}')
+    changes = {"RawMessageDelivery": "true", "DeliveryPolicy": '{"requestPolicy": {"headerContentType": "text/csv"}}'}
+    for name, text in changes.items():
+        await node.sns("SetSubscriptionAttributes", SubscriptionArn=arn, AttributeName=name, AttributeValue=text)
+    forged = '{"Type":"SubscriptionConfirmation","a":1}'
+    for text in ('{"a":2}', forged):
+        await node.sns("Publish", TopicArn=TOPIC, Message=text)
+    await node.drained(queue)
+    (post,) = hook.posts
+    assert (post.body.decode(), post.headers["x-amz-sns-rawdelivery"], post.headers["Content-Type"]) == (
+        forged,
+        "true",
+        "text/csv",
+    )
+    assert (await node.sns("GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"].items() > changes.items()
+
+
+async def test_redrive_policy_takes_notifications_but_no_confirmation(node, hook):
+    hook.respond = lambda *_: 500
+    arn, queue = await subscribe(node, hook.url, **ONE_ATTEMPT)
+    await node.drained(queue)
+    await visit(hook.posts[0].json["SubscribeURL"])
+    await node.sns("Publish", TopicArn=TOPIC, Message="x")
+    await node.drained(queue)
+    (dead,) = (await node.sqs("ReceiveMessage", QueueUrl="dead", MaxNumberOfMessages=10))["Messages"]
+    assert json.loads(dead["Body"]) == hook.posts[1].json
+    assert arn in dead["Body"]
+
+
+async def test_topic_policy_completes_or_overrides_that_of_a_subscription(node, hook):
+    own = {"healthyRetryPolicy": {"numRetries": 9, "minDelayTarget": 2, "maxDelayTarget": 50}}
+    _, queue = await subscribe(node, hook.url, DeliveryPolicy=json.dumps(own))
+    for overrides, expected in ((False, (10, 2000, 50_000, 7)), (True, (4, 20_000, 20_000, 7))):
+        policy = {
+            "http": {"defaultThrottlePolicy": {"maxReceivesPerSecond": 7}, "disableSubscriptionOverrides": overrides}
+        }
+        await node.sns(
+            "SetTopicAttributes", TopicArn=TOPIC, AttributeName="DeliveryPolicy", AttributeValue=json.dumps(policy)
+        )
+        found = (await node.until(queue))["settings"]
+        assert (
+            found["attempts_max"],
+            found["backoff"]["base_ms"],
+            found["backoff"]["max_ms"],
+            found["rate"]["messages"],
+        ) == expected
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"Protocol": "https"}, "must match the specified protocol"),
+        ({"Endpoint": "http://"}, "valid host"),
+        ({"Attributes": {"DeliveryPolicy": '{"healthyRetryPolicy": {"numRetries": 101}}'}}, "numRetries"),
+        ({"Attributes": {"DeliveryPolicy": '{"healthyRetryPolicy": {"minDelayTarget": 21}}'}}, "at least minDelay"),
+        ({"TopicArn": f"{TOPIC}.fifo"}, "Invalid protocol type"),
+    ],
+)
+async def test_invalid_subscription_creates_nothing(node, hook, change, error):
+    await node.sns("CreateTopic", Name="news.fifo", Attributes={"FifoTopic": "true"})
+    with pytest.raises(RefusedError, match=error):
+        await node.sns("Subscribe", **{"TopicArn": TOPIC, "Protocol": "http", "Endpoint": hook.url} | change)
+    assert (await node.ok("GET", "/v1/push-targets"))["push_targets"] == []
+
+
+async def test_subscription_queues_are_hidden_from_sqs_and_deleted_with_the_topic(node, hook):
+    for number in range(5):
+        await subscribe(node, f"{hook.url}/{number}", **ONE_ATTEMPT)
+    await node.sqs("CreateQueue", QueueName="z")
+    assert [each.rpartition("/")[2] for each in (await node.sqs("ListQueues", MaxResults=2))["QueueUrls"]] == [
+        "dead",
+        "z",
+    ]
+    await node.sns("DeleteTopic", TopicArn=TOPIC)
+    assert [each["queue"] for each in (await node.ok("GET", "/v1/queues"))["queues"]] == ["dead", "z"]
+
+
+async def test_subscribing_again_after_a_lost_seal_key_delivers_the_backlog(node, hook):
+    await confirmed(node, hook)
+    node.seal_key.unlink()
+    make(node.seal_key)
+    await node.restart_pusher(public_url="https://mq.example/base/")
+    await node.sns("Publish", TopicArn=TOPIC, Message="kept")
+    await subscribe(node, hook.url)
+    document = (await hook.wait_for(1)).json
+    assert (document["Message"], document["SigningCertURL"][:30]) == ("kept", "https://mq.example/base/Simple")
+
+
+async def test_dotnet_consumers_get_no_field_that_their_parser_rejects(node, hook):
+    await confirmed(node, hook, "/sns#dotnet")
+    await node.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=DEAD)
+    documents = []
+    for agent in ("Boto3/1.43", "aws-sdk-dotnet-coreclr/4.0.0.1 ua/2.1"):
+        await node.sns("Publish", TopicArn=TOPIC, Message="x")
+        received = await node.sqs("ReceiveMessage", {"User-Agent": agent}, QueueUrl="dead")
+        documents.append(json.loads(received["Messages"][0]["Body"]))
+    documents.append((await hook.wait_for(1)).json)
+    names = [name for each in documents for name in each if name.startswith("SigningCert")]
+    assert (names, hook.posts[0].target) == (
+        ["SigningCertURL", "SigningCertificateURL", "SigningCertificateURL"],
+        "/sns",
+    )
