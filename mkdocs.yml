@@ -28,6 +28,7 @@ nav:
   - Home: index.md
   - Start:
       - start/quickstart.md
+      - start/webhooks.md
       - start/concepts.md
       - start/guarantees.md
       - start/comparison.md
@@ -35,6 +36,7 @@ nav:
       - use/queues.md
       - use/http.md
       - use/streams.md
+      - use/push.md
       - use/lost-consumers.md
       - use/ordering.md
       - use/dead-letters.md
@@ -102,6 +104,7 @@ nav:
       - internals/encryption.md
       - internals/queue-engine.md
       - internals/workflow-engine.md
+      - internals/pusher.md
       - internals/backup.md
       - internals/security-model.md
       - internals/performance.md
