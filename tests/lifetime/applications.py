@@ -27,6 +27,10 @@ class Application:
         self.client, self.rng, self.queues = client, rng, queues
         self.steps = 0
 
+    @property
+    def name(self) -> str:
+        return self.queues[0].name
+
     async def create(self) -> None:
         for queue in self.queues:
             await queue.create()

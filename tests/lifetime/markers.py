@@ -1,6 +1,7 @@
 """Plants a marker in each kind of user content, and searches the nodes' disks, the backups and the logs for them.
 
-A run without encryption must find every marker, which proves that the search works.
+A run without encryption must find every marker, which proves that the search works. The markers in the endpoints of
+push targets are sealed, so no run may find those.
 """
 
 import asyncio
@@ -11,12 +12,13 @@ from pathlib import Path
 
 from tests.lifetime.client import Client
 from tests.lifetime.procedures.backups import DESTINATIONS
+from tests.lifetime.push import SEALED
 from tests.lifetime.violation import Violation
 
 KINDS = {"body", "attribute", "result", "reason", "schedule"}
 QUEUE, SCHEDULE = "/v1/queues/markers", "/v1/schedules/markers"
 _MARKER = re.compile(rb"confidential ([a-z]+)!")
-_OTHER_SECRETS = {
+_OTHER_SECRETS = SEALED | {
     "a body of the traffic": "Ahoi \N{ANCHOR}".encode(),
     "a storage key": b"trimaran-storage-key-",
     "a TLS key": b"-----BEGIN PRIVATE KEY",
@@ -62,6 +64,8 @@ async def check(client: Client) -> None:
     folders = [DESTINATIONS, *(machine.disk.place for machine in site.members)]
     paths = [Path(root, name) for folder in folders for root, _, names in os.walk(folder) for name in names]
     found = await asyncio.to_thread(_search, [*paths, *site.logs.glob("*.log")])
+    if unsealed := {name: path for name, path in found.items() if name in SEALED}:
+        raise Violation(f"readable without the seal key: {unsealed}")
     if site.is_encrypted and found:
         raise Violation(f"readable in spite of encryption: {found}")
     if not site.is_encrypted and (missed := KINDS - found.keys()):

@@ -54,6 +54,17 @@ class WorkflowModel:
 
 
 @dataclass
+class TargetModel:
+    """A push target. `seal_key` is the number of the key that has sealed it."""
+
+    seal_key: int
+    secret: str
+    is_paused: bool
+    old_secret: str = ""
+    overlap_until_s: float = 0.0
+
+
+@dataclass
 class QueueModel:
     name: str
     retention_s: float
@@ -63,6 +74,7 @@ class QueueModel:
     arriving: list[Message] = field(default_factory=list)
     """Messages whose ids are not known yet, because they come from a topic, from another queue or through SQS."""
     workflow: WorkflowModel | None = None
+    target: TargetModel | None = None
 
     def _violation(self, text: str) -> Violation:
         return Violation(f"queue {self.name}: {text}")
@@ -106,6 +118,18 @@ class QueueModel:
                 raise self._violation(f"out of order: message {observed.id} came before {earlier_id} of its group")
         message.deliveries += 1
         message.leased_until_s, message.receipt = leased_until_s, observed.receipt
+
+    def pushed(self, posts: list[tuple[Observed, bool]], now_s: float) -> None:
+        """Check the requests that have emptied a FIFO queue, each with whether the endpoint accepted it."""
+        newest: dict[str, int] = {}
+        for observed, _ in posts:
+            group = self._known(observed).group
+            if observed.id < newest.get(group, 0):
+                raise self._violation(f"out of order: message {observed.id} came after {newest[group]} of its group")
+            newest[group] = observed.id
+        for message_id in sorted(self.messages.keys() - {each.id for each, is_accepted in posts if is_accepted}):
+            self.missing(message_id, now_s)
+        self.messages.clear()
 
     def stale(self, message_id: int, now_s: float) -> None:
         """Note that a receipt was refused."""

@@ -42,6 +42,8 @@ class Site:
         self.key = ""
         self.ca = self.workstation.home / "client-ca.crt"
         self.days = 0
+        self.seal_key_number = 1
+        """Rises when the seal key is replaced. Applications then give their push endpoints again."""
         self.is_upgraded = False
         """Whether the cluster runs the release under test, at its highest level."""
         self.are_disks_full = self.is_encrypted = False

@@ -81,3 +81,15 @@ def test_model_reports_overtaking_only_within_a_fifo_group():
 def test_model_reports_a_reused_id():
     with pytest.raises(Violation, match="id reused"):
         model_of(message()).sent(1, message())
+
+
+def test_model_accepts_repeated_pushes_but_reports_a_lost_or_overtaken_one():
+    def push(*posts):
+        model = model_of(message(group="a"), message(group="a"), message(group="b"), is_fifo=True)
+        model.pushed([(Observed(number, EMPTY), status == 204) for number, status in posts], SENT_S)
+
+    push((3, 204), (1, 500), (1, 204), (1, 204), (2, 204))
+    with pytest.raises(Violation, match="lost: message 1"):
+        push((1, 500), (2, 204), (3, 204))
+    with pytest.raises(Violation, match="out of order: message 1"):
+        push((1, 500), (2, 204), (1, 204), (3, 204))

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from tests.lifetime.applications import Application, all_applications
 from tests.lifetime.client import Client
 from tests.lifetime.model import QueueModel
+from tests.lifetime.push import push_applications
 from tests.lifetime.violation import TIMEOUT_S, Violation, until_none
 
 STEP_INTERVAL_S = 3.0
@@ -17,7 +18,7 @@ STEP_INTERVAL_S = 3.0
 class Traffic:
     def __init__(self, client: Client, seed: str) -> None:
         self.client = client
-        self.applications = all_applications(self.client, seed)
+        self.applications = all_applications(self.client, seed) + push_applications(self.client, seed)
         self.queues = [queue for application in self.applications for queue in application.queues]
         self._is_allowed, self._is_awaited = asyncio.Event(), asyncio.Event()
         self._working: set[Application] = set()
@@ -53,7 +54,7 @@ class Traffic:
         self._is_awaited.clear()
 
         async def stalled() -> list[str]:
-            return [each.queues[0].name for each, target in self._targets.items() if each.steps < target]
+            return [each.name for each, target in self._targets.items() if each.steps < target]
 
         await until_none(stalled, "all queues are served")
 
@@ -62,7 +63,7 @@ class Traffic:
         self._is_allowed.clear()
 
         async def working() -> list[str]:
-            return [application.queues[0].name for application in self._working]
+            return [application.name for application in self._working]
 
         await until_none(working, "all queues are served")
         await self.audit()

@@ -3,7 +3,7 @@
 import asyncio
 import re
 
-from tests.chaos.network import HTTP_PORT
+from tests.chaos.network import HTTP_PORT, HUB
 from tests.lifetime.machine import MIB, Machine
 from tests.lifetime.manual import commands
 from tests.lifetime.site import Site
@@ -34,9 +34,15 @@ def node_list(machines: list[Machine]) -> str:
     return " ".join(f"{machine.name}={machine.address}" for machine in machines)
 
 
+def _allow_push(machine: Machine) -> None:
+    """Let the node call the workstation. Earlier releases reject the setting."""
+    machine.configure(push_allow=f"{HUB}/32" if machine.release is WORKING_TREE else None)
+
+
 def adapt_settings(site: Site, machine: Machine) -> None:
     """Add the run's settings to the file that `trimaran init` wrote."""
     machine.configure(**SETTINGS)
+    _allow_push(machine)
     if not site.has_https:
         machine.configure(https=None, plain_http=True)
     if not site.has_ca:
@@ -47,6 +53,7 @@ def install(site: Site, machine: Machine, earlier: Checkout | None = None) -> No
     """Install the release under test, or an earlier one."""
     machine.install(earlier or site.release, is_under_test=earlier is None)
     machine.configure(**SETTINGS | ({"room_reserve_bytes": EARLIER_RESERVE_BYTES} if earlier else {}))
+    _allow_push(machine)
 
 
 async def copy_files(site: Site, machine: Machine) -> None:

@@ -121,6 +121,7 @@ async def replace_seal_key(life: Life) -> None:
         replaced.unlink()
         await site.ready(*site.members)
         life.backups.clear()
+        site.seal_key_number += 1
 
 
 @procedure(weight=0.5, applies=lambda life: life.site.has_newest_features)

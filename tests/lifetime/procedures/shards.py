@@ -3,6 +3,7 @@
 from tests.lifetime.manual import commands, follows
 from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import add_node, grow_to
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 PAGE = "scaling.md"
 BALANCE = commands(PAGE, "Grow a cluster")
@@ -38,6 +39,7 @@ async def place_shards(life: Life) -> None:
     siblings = sorted(each["names"] for each in families if each["shard"] == parent)
     if len(siblings) > 1 and len(await site.placement()) < SHARDS_MAX:
         names = [name for family in rng.sample(siblings, len(siblings) // 2) for name in family]
+        names = [name for name in names if not is_subscription_queue(name)]  # those follow their topics
         nodes = ",".join(machine.name for machine in site.shuffled()[:3])
         split = {"'shop-*' 'billing*'": " ".join(names), "n4,n5,n6": nodes}
         await site.run(SPLIT, split)
