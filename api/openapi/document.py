@@ -25,6 +25,8 @@ from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import KEY_ID
 from trimaran.storage.roles import PATTERN as NAME_PATTERN
+from trimaran.storage.settings import QUEUE_NAME
+from trimaran.storage.subscription_queues import SUBSCRIPTION_QUEUE
 
 DESCRIPTION = web.AppKey("description", partial[msgspec.Raw])
 """Returns the encoded document. The first call is slow."""
@@ -32,7 +34,7 @@ _NUMBER = {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}
 _QUEUE, _CLIENT_ID = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
 _IN_PATH: dict[str, dict[str, Any]] = {
     # Any other path parameter is described as a string.
-    "queue": _QUEUE,
+    "queue": {"type": "string", "pattern": f"^({QUEUE_NAME.pattern}|{SUBSCRIPTION_QUEUE.pattern})$"},
     "subscription": _QUEUE,
     "topic": msgspec.json.schema(TopicName),
     "message_id": _NUMBER,

@@ -57,6 +57,20 @@ _DIGEST = {
 }
 _MORNINGS = [f"2023-11-{day}T08:00:00.000Z" for day in (15, 16, 17, 20, 21)]
 
+PUSH_URL = "https://app.example/hooks/mail"
+"""Whatever runs the examples with push turned on must replace this with the URL of its own server."""
+PUSH_SECRET = "whsec_ZXhhbXBsZSBvbmx5LCBuZXZlciB1c2UgdGhpcyBrZXk="
+_TARGET = {
+    "queue": "hooks",
+    "url": PUSH_URL,
+    "timeout_ms": 15_000,
+    "concurrency": 20,
+    "header_names": ["X-Team"],
+    "format": "body",
+    "state": "active",
+    "created": _AT,
+}
+
 EXAMPLES: tuple[Example, ...] = (
     Example("PUT /v1/queues/dead", {}, 201),
     Example("PUT /v1/queues/mails", {}, 201),
@@ -374,6 +388,24 @@ EXAMPLES: tuple[Example, ...] = (
     Example("GET /v1/queues/images/workflows/w7?wait_ms=1000"),
     Example("GET /v1/queues/images/workflows/w7/result", response={"items": [{"result": "small.png"}]}),
     Example("POST /v1/queues/images/workflows/w7/cancel", status=204),
+    # --- push targets -------------------------------------------------------------------------------------------------
+    Example("PUT /v1/queues/hooks", {}, 201),
+    Example(
+        "PUT /v1/queues/hooks/push",
+        {"url": PUSH_URL, "concurrency": 20, "headers": {"X-Team": "shop"}},
+        201,
+        _TARGET | {"secret": PUSH_SECRET},
+    ),
+    Example("GET /v1/queues/hooks/push", response=_TARGET),
+    Example("GET /v1/push-targets?limit=10", response={"push_targets": [_TARGET]}),
+    Example(
+        "POST /v1/queues/hooks/push/test",
+        {"body": "ahoy"},
+        response={"delivered": True, "status": 204, "reason": "HTTP 204 No Content", "duration_ms": 12, "node": "n1"},
+    ),
+    Example("POST /v1/queues/hooks/push/resume", response=_TARGET),
+    Example("POST /v1/queues/hooks/push/rotate-secret", {"overlap_ms": 3_600_000}),
+    Example("DELETE /v1/queues/hooks/push", status=204),
     # --- the simple API -----------------------------------------------------------------------------------------------
     Example("POST /send_message", {"message": "Hello, world!"}, 201, {"message_id": 1, "timestamp": _AT}),
     Example(

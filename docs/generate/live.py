@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from prometheus_client.core import Metric
 
-from tests.api.fake_client import gateway
+from tests.api.push_endpoint import pushing
 from tests.shards.offline import sharded_gateway
 from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.admin.metrics.node import node_metrics
@@ -21,11 +21,12 @@ def examples() -> list[Example]:
 
 async def _run_examples() -> list[Example]:
     recorded = []
-    async with gateway() as node:
+    async with pushing() as (node, endpoint):
         for example in EXAMPLES:
             headers = {"Idempotency-Key": example.key} if example.key else {}
-            async with node.http.request(example.method, example.path, json=example.body, headers=headers) as response:
-                body = await response.json(content_type=None)
+            sent = endpoint.from_example(example.body)
+            async with node.http.request(example.method, example.path, json=sent, headers=headers) as response:
+                body = endpoint.as_example(await response.json(content_type=None))
             if response.status != example.status:
                 raise ValueError(f"{example.request_line} returned {response.status}, not {example.status}: {body}")
             recorded.append(example._replace(response=body))

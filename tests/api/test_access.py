@@ -290,6 +290,8 @@ def _blank(kind: type[Any]) -> list[Any]:
     }
     if kind.__module__.endswith("shards.operations"):
         by_name = {"steps": 1 if kind.__name__ == "ListPart" else [], "query": msgspec.to_builtins(ListQueues())}
+    if kind.__module__.endswith("push.commands"):
+        by_name = {"settings": [b""], "state": "active"}
     by_type = {str: "q", int: 1, bytes: b"", bool: True, SigningKey: [b"", b""]}
     required = [field for field in msgspec.structs.fields(kind) if field.required]
     return [by_name.get(field.name, by_type.get(field.type, [])) for field in required]

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from tests.api.fake_client import FakeClient, Gateway, gateway
+from tests.api.fake_client import FakeClient, Gateway
+from tests.api.push_endpoint import SNS_QUEUE, pushing
 from tests.api.validated_requests import ask, validator
 from trimaran.api.access.rights import NODE_LOCAL_RIGHTS
 from trimaran.api.app import application
@@ -77,7 +78,8 @@ def test_openapi_lists_an_idempotency_key_for_every_write() -> None:
     keyed = {way for way, each in described.items() if any(p["name"] == "Idempotency-Key" for p in each["parameters"])}
     writes = {way for way in described if way[0] != "get"} | {("get", "/receive_message")}
     of_the_cluster = {way for way in writes if way[1].startswith(("/v1/cluster/", "/v1/shards/"))}
-    assert keyed == writes - of_the_cluster - {("post", "/")}
+    store_nothing = {("post", "/v1/queues/{queue}/push/test")}
+    assert keyed == writes - of_the_cluster - store_nothing - {("post", "/")}
 
 
 _MESSAGE = {"body": ""}
@@ -114,18 +116,26 @@ def test_openapi_is_usable_by_client_generators() -> None:
             assert described["components"]["schemas"][name].get("type") != "array", "no class can be told from a list"
 
 
+def test_openapi_queue_parameter_accepts_the_queues_of_sns_subscriptions() -> None:
+    schema = validator(DESCRIBED["paths"]["/v1/queues/{queue}"]["get"]["parameters"][0]["schema"])
+    assert all(map(schema.is_valid, ("jobs", "jobs.fifo", SNS_QUEUE)))
+    assert not any(map(schema.is_valid, ("q" * 81, "news~sns-1", f"t{SNS_QUEUE}", f"{SNS_QUEUE}.fifo")))
+
+
 def test_openapi_schemas_are_valid() -> None:
     for schema in DESCRIBED["components"]["schemas"].values():
         Draft202012Validator.check_schema(schema)
 
 
 async def test_openapi_examples_run_in_sequence_as_shown() -> None:
-    async with gateway() as node:
+    async with pushing() as (node, endpoint):
         for example in EXAMPLES:
             headers = {"Idempotency_Key": example.key} if example.key else {}
-            answer = await ask(node, example.method.upper(), example.path, example.body, **headers)
+            answer = await ask(
+                node, example.method.upper(), example.path, endpoint.from_example(example.body), **headers
+            )
             assert answer.status == example.status, (example.request_line, answer.document)
-            assert example.response in (None, answer.document), example.request_line
+            assert example.response in (None, endpoint.as_example(answer.document)), example.request_line
 
 
 def test_openapi_has_an_example_for_each_client_operation() -> None:
