@@ -77,6 +77,7 @@ COMMANDS = {
         "queues": ("queues:queues", "List, create, change, purge and delete queues."),
         "topics": ("topics:topics", "Manage topics, and publish to them."),
         "schedules": ("schedules:schedules", "Send messages by a cron expression or at an interval."),
+        "push": ("push.command:push", "Deliver the messages of queues to HTTP endpoints."),
         "redrive": ("redrive:redrive", "Move dead letters back to their queues."),
     },
     "Users": {

@@ -26,6 +26,8 @@ REMEDIES = {
     "queue-not-found": "Create it: trimaran queues create {name}",
     "topic-not-found": "Create it: trimaran topics create {name}",
     "schedule-not-found": "List the schedules: trimaran schedules",
+    "push-target-not-found": "Set one: trimaran push set {name} URL",
+    "managed-by-sns": "Change it through SNS, or delete it with its queue: trimaran topics unsubscribe TOPIC NAME",
     "unauthorized": "Set TRIMARAN_KEY to ID:SECRET, or save a key with `trimaran keys create --save`",
 }
 """Remedies that name a command, to replace those that name an HTTP request. `name` is the queue, topic or schedule."""
@@ -106,7 +108,7 @@ class Client:
     def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:
         """Fetch all pages of a list, whose entries have the type `returns`. `key` is the field that names an entry."""
         found: list[_R] = []
-        after, collection = "", path.rpartition("/")[2]
+        after, collection = "", path.rpartition("/")[2].replace("-", "_")
         while page := self.request("GET", f"{path}?after={quote(after, safe='')}", returns=dict)[collection]:
             found += page
             after = page[-1][key]

@@ -1,0 +1,1 @@
+"""`trimaran push`: delivers the messages of queues to HTTP endpoints."""

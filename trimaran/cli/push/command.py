@@ -1,0 +1,243 @@
+"""`trimaran push`: manages push targets."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from cyclopts import App, Parameter
+
+from trimaran.api.responses import PushTargetOut, PushTrialOut
+from trimaran.cli.push.credentials import read_headers, read_secret
+from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    Duration,
+    Exit,
+    Json,
+    Url,
+    UsageError,
+    print_fields,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+    printable,
+)
+
+Queue = Annotated[str, Parameter(help="The queue.")]
+SecretFile = Annotated[
+    UserPath | None,
+    Parameter(
+        allow_leading_hyphen=True, help="File with your own signing secret (whsec_ and base64); - for standard input."
+    ),
+]
+_FIELDS = {
+    "$.url": ("the URL", "Name the endpoint: trimaran push set {queue} https://app.example/hook"),
+    "$.headers": ("the headers", "Give all headers with --header or --headers-file, or remove them with --no-headers"),
+    "$.secret": ("--secret-file", "Generate a secret instead by omitting --secret-file"),
+    "$.timeout_ms": ("--timeout, in milliseconds", ""),
+    "$.concurrency": ("--concurrency", ""),
+    "$.overlap_ms": ("--overlap", ""),
+}
+"""For each field of a request: its name in errors, and a remedy that replaces the node's."""
+
+push = App(
+    name="push",
+    help="""Deliver the messages of queues to HTTP endpoints. Without a subcommand, it lists the push targets.
+
+    ```
+    trimaran push set mails https://app.example/hooks/mail
+    trimaran push test mails
+    trimaran push show mails
+    ```
+    """,
+)
+
+
+@push.default
+@push.command(name="list")
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """List all push targets, with their health.
+
+    ```
+    trimaran push list
+    ```
+    """
+    found = Client(url).pages("/v1/push-targets", "queue", returns=PushTargetOut)
+    if json:
+        print_json({"push_targets": found})
+    elif not found:
+        print_line("There are no push targets yet. Set one: trimaran push set QUEUE URL")
+    else:
+        rows = ((each["queue"], each["url"], each["state"], each.get("reason")) for each in found)
+        print_table(("queue", "url", "state", "last error"), rows)
+    return Exit.DONE
+
+
+@push.command(name="set")
+def set_target(
+    queue: Queue,
+    endpoint: Annotated[str | None, Parameter(help="The URL to post to; omit it to keep the current one.")] = None,
+    /,
+    *,
+    concurrency: Annotated[int | None, Parameter(help="The maximum number of requests in flight. At first 10.")] = None,
+    timeout: Annotated[Duration | None, Parameter(help="How long a request may take. At first 15s.")] = None,
+    format_: Annotated[
+        Literal["body", "message"] | None,
+        Parameter(name="--format", help="body: post the body unchanged, as at first. message: JSON with attributes."),
+    ] = None,
+    header: Annotated[
+        tuple[str, ...], Parameter(help="'Name: value' for every request; repeatable. Replaces all earlier headers.")
+    ] = (),
+    headers_file: Annotated[
+        UserPath | None,
+        Parameter(
+            allow_leading_hyphen=True, help="File with a header per line, for credentials; - for standard input."
+        ),
+    ] = None,
+    no_headers: Annotated[bool, Parameter(help="Remove all headers.")] = False,
+    secret_file: SecretFile = None,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Create a queue's push target, or change the given settings. A generated signing secret is printed once.
+
+    ```
+    trimaran push set mails https://app.example/hooks/mail --concurrency 20
+    trimaran push set mails --timeout 1m --header 'X-Team: shop'
+    trimaran push set mails --headers-file headers.txt --secret-file secret.txt
+    ```
+    """
+    if headers_file == secret_file == STANDARD_INPUT:
+        raise UsageError("only one of --headers-file and --secret-file can be standard input")
+    params = _given(
+        url=endpoint,
+        concurrency=concurrency,
+        timeout_ms=timeout,
+        format=format_,
+        headers=read_headers(header, headers_file, removes_all=no_headers),
+        secret=read_secret(secret_file),
+    )
+    if not params:
+        raise UsageError(
+            f"give a setting or the endpoint: trimaran push set {printable(queue)} URL. --url names a node"
+        )
+    target = _change(url, "PUT", queue, "push", params)
+    return _report(target, f"queue {queue} is pushed to {target['url']}", json=json)
+
+
+@push.command
+def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Show a push target's settings and health, without its secret and the values of its headers.
+
+    ```
+    trimaran push show mails
+    ```
+    """
+    target = Client(url).request("GET", path_of("queue", queue, "push"), returns=PushTargetOut)
+    print_json(target) if json else print_fields(target)
+    if target["state"] == "disabled" and not json:
+        print_stderr(f"When the endpoint is back: trimaran push resume {printable(queue)}")
+    return Exit.DONE
+
+
+@push.command(name="test")
+def send_trial(
+    queue: Queue,
+    /,
+    *,
+    body: Annotated[str | None, Parameter(help='The body. Default: {"type":"trimaran.test"}.')] = None,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Send one signed trial request, which does not affect the queue. Exits with 1 unless the response is 2xx.
+
+    ```
+    trimaran push test mails
+    trimaran push test mails --body '{"to": "ada"}'
+    ```
+    """
+    trial = Client(url).request("POST", path_of("queue", queue, "push/test"), _given(body=body), returns=PushTrialOut)
+    if json:
+        print_json(trial)
+    else:
+        verdict = "delivered" if trial["delivered"] else "not delivered"
+        print_line(printable(f"{verdict}: {trial['reason']} ({trial['duration_ms']} ms, from node {trial['node']})"))
+    return Exit.DONE if trial["delivered"] else Exit.FAILED
+
+
+@push.command
+def rotate_secret(
+    queue: Queue,
+    /,
+    *,
+    overlap: Annotated[
+        Duration | None, Parameter(help="How long earlier secrets still sign; 0 ends them now. Default: 24h.")
+    ] = None,
+    secret_file: SecretFile = None,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Replace the signing secret. During the overlap, requests have a signature for the old and the new one.
+
+    ```
+    trimaran push rotate-secret mails --overlap 24h
+    ```
+    """
+    params = _given(overlap_ms=overlap, secret=read_secret(secret_file))
+    target = _change(url, "POST", queue, "push/rotate-secret", params)
+    earlier = f"sign until {target['old_secrets_expire']}" if "old_secrets_expire" in target else "no longer sign"
+    return _report(target, f"the secret of {queue} is replaced; earlier secrets {earlier}", json=json)
+
+
+@push.command
+def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Make a disabled, probing or throttled target active. Messages that have failed still wait for their backoff.
+
+    ```
+    trimaran push resume mails
+    ```
+    """
+    target = Client(url).request("POST", path_of("queue", queue, "push/resume"), returns=PushTargetOut)
+    return _report(target, f"the push target of {queue} is active", json=json)
+
+
+@push.command
+def delete(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Delete a push target with its secret. The queue and its messages stay.
+
+    ```
+    trimaran push delete mails
+    ```
+    """
+    Client(url).request("DELETE", path_of("queue", queue, "push"))
+    if json:
+        print_json({"queue": queue, "deleted": True})
+    else:
+        print_line(f"the push target of {printable(queue)} is deleted")
+    return Exit.DONE
+
+
+def _given(**fields: object) -> dict[str, object]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _change(url: str, method: str, queue: str, resource: str, params: dict[str, object]) -> PushTargetOut:
+    """Change a target. Raises `Refused`, which names flags instead of the request's fields."""
+    try:
+        return Client(url).request(method, path_of("queue", queue, resource), params, returns=PushTargetOut)
+    except Refused as refused:
+        if (field := refused.problem.get("field")) not in _FIELDS:
+            raise
+        name, remedy = _FIELDS[field]
+        texts = _given(detail=refused.problem["detail"].replace(field, name), remedy=remedy.format(queue=queue) or None)
+        raise Refused(refused.status, refused.problem | texts) from refused
+
+
+def _report(target: PushTargetOut, line: str, *, json: bool) -> int:
+    print_json(target) if json else print_line(printable(line))
+    if "secret" in target and not json:
+        print_line(f"signing secret: {target['secret']}")
+        print_stderr("Copy the secret now: it is not shown again.")
+    return Exit.DONE
