@@ -25,6 +25,7 @@ NEW_FIELDS = ("bytes_max", "one_per_group")
 """The fields of a receive that nodes up to release 0.2.0 refuse."""
 OLD_NODE_S = 60.0
 """How long those fields are omitted after a refusal."""
+_CREATED_BY = {"queue-not-found": "create()", "push-target-not-found": "set_push_target(url)"}
 
 
 class Ack(NamedTuple):
@@ -90,10 +91,10 @@ class BaseQueue(Generic[T]):
             raise self._with_remedy(rejection) from None
 
     def _with_remedy(self, rejection: NotFound) -> NotFound:
-        """If the queue does not exist, return an error that says how to create it in Python."""
-        if rejection.error_type != "queue-not-found":
+        """If the queue or its push target does not exist, return an error that says how to create it in Python."""
+        if (call := _CREATED_BY.get(rejection.error_type)) is None:
             return rejection
-        overrides = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
+        overrides = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).{call}"}
         return NotFound(rejection.status, rejection.problem | overrides)
 
     async def _receive(self, params: dict[str, Any]) -> Response:

@@ -13,8 +13,8 @@ from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
-from trimaran.client.options import Changes, Duration, Options, Settings
-from trimaran.client.queues import LEASE_S, AsyncQueue
+from trimaran.client.options import Changes, Duration, Options, PushOptions, Settings
+from trimaran.client.queues import LEASE_S, SECRET_OVERLAP_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
 from trimaran.client.subscription import WAIT_S, receive_params
@@ -97,6 +97,10 @@ class Client(Aliased):
     def schedule(self, name: str) -> Schedule:
         """Return a handle for a schedule, without making a request."""
         return Schedule(self, name)
+
+    def push_targets(self) -> list[dict[str, Any]]:
+        """List all push targets by the name of their `queue`."""
+        return LOOP.run(self.core.push_targets())
 
     def request(self, method: str, path: str, body: Any = None, *, idempotency_key: str | None = None) -> Any:
         """Call any route of the HTTP API and return the decoded response. See `AsyncClient.request`."""
@@ -260,6 +264,30 @@ class Queue(Aliased, Generic[T]):
     def delete(self) -> None:
         """Delete the queue and all its messages."""
         LOOP.run(self.core.delete())
+
+    def set_push_target(self, url: str | None = None, **options: Unpack[PushOptions]) -> dict[str, Any]:
+        """Create or change the push target, and return it. It includes the `secret` only if this call generated it."""
+        return LOOP.run(self.core.set_push_target(url, **options))
+
+    def push_target(self) -> dict[str, Any]:
+        """Return the push target's settings and health."""
+        return LOOP.run(self.core.push_target())
+
+    def test_push_target(self, body: str | None = None) -> dict[str, Any]:
+        """Send one signed trial request to the push target. The result says whether it was `delivered`."""
+        return LOOP.run(self.core.test_push_target(body))
+
+    def rotate_push_secret(self, *, overlap: Duration = SECRET_OVERLAP_S, secret: str | None = None) -> str:
+        """Replace the push target's signing secret, and return the new one."""
+        return LOOP.run(self.core.rotate_push_secret(overlap=overlap, secret=secret))
+
+    def resume_push_target(self) -> None:
+        """Make a disabled, probing or throttled push target active."""
+        LOOP.run(self.core.resume_push_target())
+
+    def delete_push_target(self) -> None:
+        """Delete the push target. The queue and its messages stay."""
+        LOOP.run(self.core.delete_push_target())
 
 
 class Topic(Aliased, Generic[T]):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
+from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from trimaran.client.aliases import Aliased
@@ -85,6 +86,15 @@ class AsyncClient(BaseClient, Aliased):
     def schedule(self, name: str) -> AsyncSchedule:
         """Return a handle for a schedule, without making a request."""
         return AsyncSchedule(self.nodes, name)
+
+    async def push_targets(self) -> list[dict[str, Any]]:
+        """List all push targets by the name of their `queue`, in the format of `AsyncQueue.push_target`."""
+        found: list[dict[str, Any]] = []
+        after = ""
+        while page := (await self.request("GET", f"/v1/push-targets?after={quote(after)}"))["push_targets"]:
+            found += page
+            after = page[-1]["queue"]
+        return found
 
     async def request(self, method: str, path: str, body: Any = None, *, idempotency_key: str | None = None) -> Any:
         """Call any route of the HTTP API, with failover: `request("GET", "/v1/cluster")`.

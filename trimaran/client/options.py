@@ -76,6 +76,21 @@ class Settings(TypedDict, total=False):
     paused: bool
 
 
+class PushOptions(TypedDict, total=False):
+    """Settings of a push target. An existing target keeps those that are not given."""
+
+    concurrency: int
+    """The maximum number of requests in flight. At first 10."""
+    timeout: Duration
+    """How long a request may take. At first 15 seconds."""
+    format: Literal["body", "message"]
+    """`"body"`, the default, posts the body unchanged. `"message"` posts JSON that includes the attributes."""
+    headers: Mapping[str, str]
+    """Headers for every request. They replace all earlier ones."""
+    secret: str
+    """The signing secret: `whsec_` and 24 to 64 bytes in base64. By default, a new target gets a random one."""
+
+
 DURATIONS = frozenset(
     {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after"}
 )

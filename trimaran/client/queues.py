@@ -21,6 +21,7 @@ from trimaran.client.options import (
     Changes,
     Duration,
     Options,
+    PushOptions,
     Settings,
     encode_options,
     encode_settings,
@@ -28,7 +29,7 @@ from trimaran.client.options import (
 )
 from trimaran.client.receiver import Receiver
 from trimaran.client.subscription import WAIT_S, receive_params
-from trimaran.client.transport.attempts import Request
+from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, Request
 
 T = TypeVar("T")
 LEASE_S = 30.0
@@ -36,6 +37,9 @@ LEASE_S = 30.0
 redelivered.
 """
 REDRIVE_POLL_S = 0.1
+SECRET_OVERLAP_S = 86_400.0
+PUSH_TRIAL_S = 15.0
+"""The longest time for which a node waits for the response to a trial request."""
 
 
 def message_bytes(message: dict[str, Any]) -> int:
@@ -313,10 +317,79 @@ class AsyncQueue(BaseQueue[T], Aliased):
         """Delete the queue and all its messages."""
         await self.client.nodes.request("DELETE", self.path)
 
+    async def set_push_target(self, url: str | None = None, **options: Unpack[PushOptions]) -> dict[str, Any]:
+        """Make the cluster post this queue's messages to a URL, or change the given settings of its push target.
+
+        Args:
+            url: The endpoint. An existing target keeps its URL if this is omitted.
+            **options: `concurrency`, `timeout`, `format`, `headers` and `secret`.
+
+        Returns:
+            The target, which is now active. It includes the signing `secret` only if this call generated it.
+
+        Raises:
+            Conflict: The nodes' `--push-allow` does not cover the URL.
+        """
+        params: dict[str, Any] = {"url": url, **options}
+        if (timeout := params.pop("timeout", None)) is not None:
+            params["timeout_ms"] = milliseconds(timeout)
+        if params.get("headers") is not None:
+            params["headers"] = dict(params["headers"])
+        return await self._push_request("PUT", "push", params)
+
+    async def push_target(self) -> dict[str, Any]:
+        """Return the push target's settings, its `state`, and the `reason` if its latest request has failed.
+
+        Raises `NotFound` if the queue has no target, as do the methods that test, rotate, resume and delete it.
+        """
+        return await self._push_request("GET", "push")
+
+    async def test_push_target(self, body: str | None = None) -> dict[str, Any]:
+        """Send one signed trial request to the push target. It does not affect the queue.
+
+        Args:
+            body: The text to post. By default, `{"type":"trimaran.test"}`.
+
+        Returns:
+            A dictionary with `delivered`, `status`, `reason`, `duration_ms` and `node`, also if the endpoint fails.
+        """
+        return await self._push_request("POST", "push/test", {"body": body}, wait_s=PUSH_TRIAL_S)
+
+    async def rotate_push_secret(self, *, overlap: Duration = SECRET_OVERLAP_S, secret: str | None = None) -> str:
+        """Replace the push target's signing secret, and return the new one.
+
+        Args:
+            overlap: How long requests are signed with the earlier secrets too.
+            secret: The new secret. By default, a random one.
+        """
+        params = {"overlap_ms": milliseconds(overlap), "secret": secret}
+        target = await self._push_request("POST", "push/rotate-secret", params)
+        return secret or str(target["secret"])
+
+    async def resume_push_target(self) -> None:
+        """Make a disabled, probing or throttled push target active."""
+        await self._push_request("POST", "push/resume")
+
+    async def delete_push_target(self) -> None:
+        """Delete the push target. The queue and its messages stay."""
+        await self._push_request("DELETE", "push")
+
     async def flush(self) -> None:
         """Wait until all pending sends and acks have completed."""
         await self._sends.flush()
         await self.acks.flush()
+
+    async def _push_request(
+        self, method: str, resource: str, params: dict[str, Any] | None = None, *, wait_s: float = 0
+    ) -> dict[str, Any]:
+        given = params and {name: value for name, value in params.items() if value is not None}
+        try:
+            response = await self.client.nodes.request(
+                method, f"{self.path}/{resource}", given, response_timeout_s=RESPONSE_TIMEOUT_S + wait_s
+            )
+        except NotFound as rejection:
+            raise self._with_remedy(rejection) from None
+        return response.document or {}
 
     async def _get_message_field(self, message_id: int, resource: str, field: str) -> Any:
         return (await self.client.nodes.request("GET", f"{self.path}/messages/{message_id}/{resource}")).document[field]
