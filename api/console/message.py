@@ -20,7 +20,16 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.console.workflows import workflow_of_step
 from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.responses import DeadOut, FateOut, HistoryOut, ListedOut, QueueOut, ReasonsOut, RetriedOut
+from trimaran.api.responses import (
+    CompletionOut,
+    DeadOut,
+    FateOut,
+    HistoryOut,
+    ListedOut,
+    QueueOut,
+    ReasonsOut,
+    RetriedOut,
+)
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.settings import QueueSettings
 
@@ -94,6 +103,7 @@ async def show(visit: Visit) -> web.Response:
         id=message_id,
         message=message,
         why=why or [_describe_final_state(fate)],
+        note=await _ack_note(visit, queue, message_id) if fate is not None and fate["event"] == "acked" else "",
         moved_to=fate if fate is not None and "message_id" in fate else None,
         timeline=fold_events(_timeline(await _histories(visit, queue, history), message)),
         forgotten=history["forgotten"],
@@ -101,6 +111,15 @@ async def show(visit: Visit) -> web.Response:
         body=None if message is None else format_body(message["body"], visit.request.query.get("as", "")),
         properties=[] if message is None else _properties(message),
     )
+
+
+async def _ack_note(visit: Visit, queue: str, message_id: str) -> str:
+    """Return the note of an acked message, such as the status of a push request, if the visitor may read it."""
+    try:
+        found = await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id)
+    except Problem:  # it has expired since its history was read
+        return ""
+    return "" if found is None else found.get("note", "")
 
 
 async def read_settings(visit: Visit, queue: str) -> QueueSettings:

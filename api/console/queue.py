@@ -15,10 +15,12 @@ from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
 from trimaran.api.overview.problems import problem_out, problems_of
+from trimaran.api.overview.push import target_problems, visible_targets
 from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import HoldersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.problems import sort_by_severity
 from trimaran.storage.levels import LIST_WAITING_LEVEL
 from trimaran.storage.rights import Right
 
@@ -132,14 +134,18 @@ async def _summary(visit: Visit) -> dict[str, Any]:
         stuck = await find_stuck_messages(
             visit.request, [queues.by_name[name]] if name in queues.by_name else [], now_ms
         )
+        pushed = [each for each in await visible_targets(visit.request) if each.queue == name]
     except ClusterError:
-        queues, stuck = Queues(), StuckWork()  # the leader has supplied the rest of the page
+        queues, stuck, pushed = Queues(), StuckWork(), []  # the leader has supplied the rest of the page
     # GET /v1/problems lists only ten queues per kind of problem, so it might omit this one.
     found = problems_of(queues, name, now_ms, stuck)
+    if failing := list(target_problems(pushed)):  # this explains the backlog
+        found = sort_by_severity([*failing, *(each for each in found if each.code != "queue-waits")])
     target, is_dead_letter_queue = queues.by_name.get(queue["settings"]["dead_letter_queue"]), name in queues.sources
     counts = {state: queue[state] for state in STATES}
     return {
         "queue": queue,
+        "push_state": next(("unconfirmed" if each.is_pending else each.health.state for each in pushed), None),
         "counts": {"dead": sum(counts.values())} if is_dead_letter_queue else counts,
         "is_dead_letter_queue": is_dead_letter_queue,
         "dead_elsewhere": None if target is None else (target.queue, queues.count(target, "dead")),

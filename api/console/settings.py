@@ -22,6 +22,7 @@ from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import QueueOut, QueuePutOut
 from trimaran.storage.levels import QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
 from trimaran.storage.settings import QueueSettings
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 _CHANGED = "settings-changed"
 _NOT_FOR_FIFO = ("overflow", "ageing_ms")
@@ -68,6 +69,8 @@ def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
     locked = {"fifo": ""}
     if settings["fifo"]:
         locked |= dict.fromkeys(_NOT_FOR_FIFO, "Not available for a FIFO queue.")
+    if is_subscription_queue(visit.path_params["queue"]):
+        locked["delete_unused_after_ms"] = "Not available for the queue of an SNS subscription."
     too_new = [name for name, level in _LEVELS.items() if visit.level < level]
     return locked | dict.fromkeys(too_new, "Available when the upgrade is finished.")
 

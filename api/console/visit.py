@@ -35,6 +35,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import levels
 from trimaran.storage.levels import BROWSE_BY_STATE_LEVEL
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -258,6 +259,9 @@ CONFIRMATIONS = {
     "queue-resumed": "Queue resumed.",
     "purged": "Queue purged.",
     "deleted": "Queue deleted.",
+    "push-saved": "Push target saved.",
+    "push-resumed": "Push resumed. Messages that have failed still wait for their backoff.",
+    "push-deleted": "Push target deleted.",
     "redriving": "Redrive started.",
     "stopped": "Redrive stopped. Use Undo to return the messages that were already moved.",
     "undoing": "Undo started.",
@@ -351,5 +355,5 @@ def _templates() -> Environment:
     )
     found.filters |= formatting.FILTERS | {"in_words": setting_fields.in_words, "with_unit": setting_fields.with_unit}
     found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
-    found.globals["levels"] = levels
+    found.globals |= {"levels": levels, "is_subscription_queue": is_subscription_queue}
     return found

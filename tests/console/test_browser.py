@@ -23,6 +23,7 @@ PAGES = (
     "/queues/jobs/flow",
     "/queues/jobs/consumers",
     "/queues/jobs/settings",
+    "/queues/jobs/push",
     "/queues/jobs/messages/2",
     "/queues/jobs/send?like=2",
     "/queues/images/workflows",

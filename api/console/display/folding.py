@@ -19,6 +19,7 @@ _TITLES = {
     "no-dead-letter-queue": ("queues name a dead-letter queue that does not exist", ""),
     "group-blocked": ("queues have a blocked FIFO group", ""),
     "message-failing": ("queues have a message that keeps failing", ""),
+    "push-failing": ("queues have a failing push target", ""),
     "schedule-failing": ("schedules are failing", "/console/schedules"),
 }
 """By problem code: the title of a fold, and the page that lists all its queues or schedules."""

@@ -1,0 +1,124 @@
+"""The push page of a queue, for managers: its target's health and settings, and the actions on it."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from trimaran.api.console.display.setting_fields import text_of
+from trimaran.api.console.forms import read_number
+from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, SETTINGS, too_large
+from trimaran.api.input.headers import parse_headers
+from trimaran.api.input.text import nonblank_lines
+from trimaran.api.input.values import parse_duration_ms
+from trimaran.api.push.formats import PushTrialIn
+from trimaran.api.responses import PushTargetOut, PushTrialOut, QueueOut
+from trimaran.storage.limits import PUSH_CONCURRENCY_MAX
+from trimaran.storage.records.push import PushSettings
+
+STATES = {
+    "active": "Messages are posted as they become ready.",
+    "throttled": "The endpoint has asked for a pause.",
+    "failing": "Several requests in a row have failed. Deliveries continue.",
+    "probing": "The endpoint seems to be down. It gets one request at a time until it recovers.",
+    "disabled": "The endpoint has responded 410. Messages are kept until the target is resumed.",
+}
+OVERLAPS = {86_400_000: "for 24 hours", 3_600_000: "for 1 hour", 604_800_000: "for 7 days", 0: "no longer"}
+_DEFAULTS = PushSettings(b"")
+
+
+async def show(visit: Visit) -> web.Response:
+    """Show the target, or a form that creates one."""
+    return await _render(visit, await _find(visit))
+
+
+async def post(visit: Visit) -> web.Response:
+    """Perform the action of the button that was pressed. A refused form is shown again as it was typed."""
+    if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
+        raise too_large(REQUEST_BODY_BYTES_MAX)
+    try:
+        return await _perform(visit)
+    except Problem as problem:
+        if problem.status == 403:
+            raise
+        return await _render(visit, await _find(visit), problem=problem)
+
+
+async def _perform(visit: Visit) -> web.Response:
+    path, here, form = path_of(visit.path_params["queue"], "push"), visit.request.path, visit.form
+    match form.get("do"):
+        case "save":
+            target = await visit.call("PUT", path, _changes(form), returns=PushTargetOut)
+            return await _render(visit, target) if "secret" in target else visit.redirect(here, "push-saved")
+        case "rotate":
+            params = {"overlap_ms": read_number(form, "overlap_ms")}
+            return await _render(
+                visit, await visit.call("POST", f"{path}/rotate-secret", params, returns=PushTargetOut)
+            )
+        case "test":
+            trial = await visit.call("POST", f"{path}/test", {"body": form.get("body", "")}, returns=PushTrialOut)
+            return await _render(visit, await _find(visit), trial=trial)
+        case "resume":
+            await visit.call("POST", f"{path}/resume")
+            return visit.redirect(here, "push-resumed")
+        case "delete":
+            await visit.call("DELETE", path)
+            return visit.redirect(here, "push-deleted")
+    raise invalid("do", "unknown action", "Use one of the page's buttons.")
+
+
+def _changes(form: dict[str, str]) -> dict[str, object]:
+    """Return only the edited fields, which keeps a masked password and other users' changes. Raises `Problem`."""
+    changes: dict[str, object] = {}
+    for name in ("url", "format", "concurrency", "timeout_ms", "headers"):
+        if (text := form.get(name, "").strip()) != form.get(f"was.{name}", ""):
+            try:
+                changes[name] = read_number(form, name) if name == "concurrency" else _parse(name, text)
+            except ValueError as error:
+                raise invalid(name, str(error), "Correct the value.") from None
+    return {"headers": {}} | changes if form.get("no_headers") else changes
+
+
+def _parse(name: str, text: str) -> object:
+    if name == "headers":
+        return parse_headers(nonblank_lines(text))
+    return parse_duration_ms(text) if name == "timeout_ms" else text
+
+
+async def _find(visit: Visit) -> PushTargetOut | None:
+    try:
+        return await visit.get(path_of(visit.path_params["queue"], "push"), returns=PushTargetOut)
+    except Problem as problem:
+        if problem.slug != "push-target-not-found":
+            raise
+    return None
+
+
+async def _render(
+    visit: Visit, target: PushTargetOut | None, *, trial: PushTrialOut | None = None, problem: Problem | None = None
+) -> web.Response:
+    current = {
+        "url": (target["url"] or "") if target else "",
+        "format": target["format"] if target else _DEFAULTS.format,
+        "concurrency": str(target["concurrency"] if target else _DEFAULTS.concurrency),
+        "timeout_ms": text_of("timeout_ms", target["timeout_ms"] if target else _DEFAULTS.timeout_ms),
+    }
+    typed = visit.form if problem or trial else {}
+    return await visit.render(
+        "push.html",
+        200 if problem is None else problem.status,
+        queue=await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut),
+        target=target,
+        displayed={name: typed.get(f"was.{name}", text) if target else text for name, text in current.items()},
+        typed=current | {"headers": "", "body": PushTrialIn().body} | typed,
+        trial=trial,
+        problem=None if problem is None else problem.document,
+        is_off=not visit.request.app[SETTINGS].push_allow,
+        states=STATES,
+        overlaps=OVERLAPS,
+        concurrency_max=PUSH_CONCURRENCY_MAX,
+    )
+
+
+PAGES = (Page("/console/queues/{queue}/push", show, post),)
