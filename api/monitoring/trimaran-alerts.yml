@@ -248,3 +248,11 @@ groups:
       summary: "Schedule {{ $labels.schedule }} fails to send its message"
       action: "See the cause: trimaran schedules show {{ $labels.schedule }}"
       runbook: "docs/operate/runbooks.md#trimaranschedulefailing"
+  - alert: TrimaranPushFailing
+    expr: max by (job, queue) (trimaran_push_failing) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The push target of {{ $labels.queue }} is failing or disabled"
+      action: "See the cause: trimaran push show {{ $labels.queue }}"
+      runbook: "docs/operate/runbooks.md#trimaranpushfailing"

@@ -131,6 +131,19 @@ SCENARIOS = (
         },
     ),
     Scenario(
+        "a push target fails briefly, and later across a change of the leader",
+        "1m",
+        {
+            _STUCK.format("trimaran_push_failing", "a", 'queue="orders"'): "1x3 stale _x5 1x3 stale",
+            _STUCK.format("trimaran_push_failing", "b", 'queue="orders"'): "_x14 1x10 stale",
+        },
+        {
+            ("3m", "TrimaranPushFailing"): [],
+            ("16m", "TrimaranPushFailing"): [QUEUE],
+            ("26m", "TrimaranPushFailing"): [],
+        },
+    ),
+    Scenario(
         "old messages in a dead-letter queue are no backlog",
         "1m",
         {

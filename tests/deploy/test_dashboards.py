@@ -14,7 +14,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from tests.api.fake_client import gateway
+from tests.api.push_endpoint import pushing, report
 from tests.api.validated_requests import ask, receipts, send
 from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
@@ -60,7 +60,7 @@ def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, 
 async def scraped(monkeypatch: pytest.MonkeyPatch) -> list[Sample]:
     """The metrics of a node with a full queue that has refused a message, and with each kind of stuck work."""
     monkeypatch.setattr("trimaran.api.overview.stuck.WAIT_S", 60)
-    async with gateway() as node:
+    async with pushing() as (node, endpoint):
         await ask(node, "PUT", "/v1/queues/orders", {"messages_max": 1})
         await send(node, "orders", "x")
         await ask(node, "POST", "/v1/queues/orders/messages", {"body": "too many"})
@@ -72,6 +72,8 @@ async def scraped(monkeypatch: pytest.MonkeyPatch) -> list[Sample]:
             nack = {"receipts": await receipts(node, "ledger", 1), "delay_ms": delay_ms}
             await ask(node, "POST", "/v1/queues/ledger/nack", nack)
         await ask(node, "PUT", "/v1/schedules/s", {"queue": "orders", "every_ms": 1000, "message": {"body": "x"}})
+        await ask(node, "PUT", "/v1/queues/orders/push", {"url": endpoint.url})
+        await report(node, "orders", "failing", "HTTP 500")
         await node.client.submit(RecordBackup(1, 60_000), timeout_ms=1000)
         node.client.lead()
         node.client.pass_time(1000)
