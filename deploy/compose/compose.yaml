@@ -31,6 +31,7 @@ x-node: &node
     TRIMARAN_RAFT: 0.0.0.0:7800 # data shards use 7801 to 7816; across machines, publish those along with this port
     TRIMARAN_PEERS: n1=n1:7800,n2=n2:7800,n3=n3:7800
     TRIMARAN_SEAL_KEY: /keys/seal.key
+    TRIMARAN_PUSH_ALLOW: ${TRIMARAN_PUSH_ALLOW:-} # export it to turn on HTTP push, for example as public,10.2.0.0/16
   healthcheck:
     test: [CMD, python, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:7700/readyz', timeout=2)"]
     interval: 5s

@@ -39,11 +39,14 @@ def command_line(service: dict[str, Any]) -> list[str]:
     return [*json.loads(entry[1]), *service["command"]]
 
 
-def environment(service: dict[str, Any]) -> dict[str, str]:
-    """Return the environment variables of the image and the service."""
+def environment(service: dict[str, Any], **exported: str) -> dict[str, str]:
+    """Return the environment variables of the image and the service, given those `exported` on the host."""
     lines = re.findall(r"^ENV (.*)$", DOCKERFILE, re.MULTILINE)
     pairs = dict(pair.split("=", 1) for line in lines for pair in shlex.split(line))
-    return pairs | service["environment"]
+    return pairs | {
+        name: re.sub(r"\$\{(\w+):-}", lambda found: exported.get(found[1], ""), value)
+        for name, value in service["environment"].items()
+    }
 
 
 def test_compose_file_is_valid_by_the_specification() -> None:
@@ -80,6 +83,11 @@ def test_compose_environment_is_a_valid_configuration(name: str) -> None:
     assert not config.insecure_listen
     assert list(config.peers) == list(SERVICES)
     assert config.data == Path("/data")
+
+
+def test_compose_turns_on_push_only_if_the_host_exports_the_allow_list() -> None:
+    assert load({"node": "n1"}, environment(SERVICES["n1"])).push_allow == ""
+    assert load({"node": "n1"}, environment(SERVICES["n1"], TRIMARAN_PUSH_ALLOW="public")).push_allow == "public"
 
 
 def test_docker_build_context_includes_all_needed_files() -> None:

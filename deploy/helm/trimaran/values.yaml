@@ -27,6 +27,7 @@ storageKey:
   existingSecret: ""
 
 # Further node settings, named as in the configuration file: {gateways: 2, public_url: "https://queues.example.com"}.
+# HTTP push is off until its addresses are allowed: {push_allow: "public,10.2.0.0/16"}.
 config: {}
 
 storage:
