@@ -8,6 +8,7 @@ from docs.generate.markup import fenced, inline, prose, table
 from trimaran.api.admin.shards.routes import CHANGE_REFUSALS
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.native.members import MEMBERSHIP_REFUSALS
+from trimaran.api.push.context import ALLOW_REMEDY
 
 _SOURCE = Path(__file__).parents[2] / "api"
 _VARYING = {
@@ -25,6 +26,7 @@ _VARYING = {
     "media-type": ("", "", "Send a supported Content-Type and Content-Encoding: see docs/use/http.md."),
     "resync-not-needed": ("", "", "Compare the nodes' states with `trimaran scrub`."),
     "resync-not-possible": ("", "", "Follow the response's `remedy`, such as choosing another source."),
+    "push-not-allowed": ("", "", ALLOW_REMEDY),
     "unexpected": ("", "", "Report the error with its `id`. The node's log has the details."),
     "unauthorized": ("", "", "Send a valid access key: see docs/operate/access-keys.md."),
 }

@@ -28,6 +28,7 @@ _SECTIONS = {
     "publish": "Topics",
     "topics": "Topics",
     "schedules": "Schedules",
+    "push": "Push targets",
     "registrations": "Producers and consumers",
     "problems": "Monitoring",
     "search": "Monitoring",

@@ -8,6 +8,8 @@ from trimaran.api.aws.sqs import message_format as sqs
 from trimaran.api.http.connection import HEAD_BYTES_MAX
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX
 from trimaran.api.native import message_format, publish
+from trimaran.api.push import endpoints
+from trimaran.api.push import routes as push
 from trimaran.api.stream import frames
 from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX
 from trimaran.cluster.shards import tasks as shard_tasks
@@ -106,6 +108,16 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Message, including its attributes": size(limits.SCHEDULE_MESSAGE_BYTES_MAX),
         "Missed runs that are sent when catching up": limits.SCHEDULE_CATCH_UP_MAX,
         "Characters in a cron expression": limits.CRON_CHARACTERS_MAX,
+    },
+    "Push targets": {
+        "Requests in flight to a target": limits.PUSH_CONCURRENCY_MAX,
+        "Timeout of a request": f"{duration(limits.PUSH_TIMEOUT_MS_MIN)} to {duration(limits.PUSH_TIMEOUT_MS_MAX)}",
+        "Timeout of a trial request": duration(push.TRIAL_TIMEOUT_MS_MAX),
+        "Pause that an endpoint can ask for with Retry-After": duration(limits.PUSH_PAUSE_MS_MAX),
+        "Characters in the URL": endpoints.URL_CHARACTERS_MAX,
+        "Headers": endpoints.HEADERS_MAX,
+        "Total size of the headers": size(endpoints.HEADERS_BYTES_MAX),
+        "Earlier secrets that still sign": push.OLD_SECRETS_MAX,
     },
     "SQS and SNS": {
         "SQS message with its attributes, or a whole batch": size(sqs.MESSAGE_BYTES_MAX),

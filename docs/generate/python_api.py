@@ -15,7 +15,7 @@ from trimaran.client.aliases import ATTRIBUTES, GLOBALS
 
 _MODULES: dict[str, tuple[str, ...] | None] = {
     "trimaran": None,
-    "trimaran.client.options": ("Options", "Changes", "Settings"),
+    "trimaran.client.options": ("Options", "Changes", "Settings", "PushOptions"),
     "trimaran.client.schedules": ("ScheduleOptions",),
     "trimaran.client.blocking": ("Transaction",),
     "trimaran.client.messages": ("AsyncTransaction",),
