@@ -95,9 +95,14 @@ SETTINGS = web.AppKey("settings", HttpSettings)
 def queue_name(request: web.Request, kind_name: str = "queue") -> str:
     """Return the validated name of the queue, or of another `kind_name` of resource, in the path. Raises `Problem`."""
     name = request.match_info[kind_name]
-    if not (QUEUE_NAME.fullmatch(name) or (kind_name == "queue" and is_subscription_queue(name))):
-        check_queue(name, kind_name, kind_name)
+    check_existing_name(name, kind_name, kind_name)
     return name
+
+
+def check_existing_name(name: str, field: str, kind_name: str = "queue") -> None:
+    """Like `check_queue`, but also accept a subscription queue, to which no other resource may refer."""
+    if kind_name != "queue" or not (QUEUE_NAME.fullmatch(name) or is_subscription_queue(name)):
+        check_queue(name, field, kind_name)
 
 
 def check_queue(name: str, field: str, kind_name: str = "queue") -> None:

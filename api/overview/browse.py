@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import check_queue, choice, integer, queue_name, respond
+from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
@@ -71,7 +71,7 @@ async def browse_messages(request: web.Request) -> web.Response:
     reason_type, source = request.query.get("reason_type"), request.query.get("source", "")
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
     if source:
-        check_queue(source, "source")
+        check_existing_name(source, "source")
     oldest_first = choice(request, "order", "newest", "oldest") == "oldest"
     wanted = BrowseByState(
         queue_name(request),

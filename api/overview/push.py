@@ -52,7 +52,7 @@ def _advice(target: PushTarget) -> tuple[str, str]:
         return remedy, "" if is_sns else f"trimaran push set {name} URL"
     if target.health.state == "disabled":
         return (
-            "Its messages are kept. Resume it when the endpoint is back, or change its URL.",
+            "Its messages are kept. Resume it when the endpoint is back.",
             f"trimaran push resume {name}",
         )
     remedy = "Fix the cause. Deliveries continue by themselves, and the next success clears this."

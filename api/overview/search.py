@@ -15,7 +15,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
-from trimaran.api.http.request import MESSAGE_ID_MAX, check_queue, integer, respond
+from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name, integer, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
@@ -79,7 +79,7 @@ def _message_out(found: FoundMessage) -> FoundMessageOut:
 
 
 async def _search_content(request: web.Request, queue: str, text: str, after: int) -> SearchOut:
-    check_queue(queue, "queue")
+    check_existing_name(queue, "queue")
     wanted = authorize_local_read(request, SearchContent(queue, text, after))
     out = SearchOut([], [], [], [])
     for _ in range(QUERIES_MAX):

@@ -38,4 +38,4 @@ class BoundedConnector(aiohttp.TCPConnector):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._factory = partial(_BoundedHandler, loop=asyncio.get_running_loop())
+        self._factory = partial[ResponseHandler](_BoundedHandler, loop=asyncio.get_running_loop())

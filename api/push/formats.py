@@ -87,6 +87,7 @@ class PushTargetOut(msgspec.Struct, kw_only=True):
     since: Annotated[Time, describe("When the target was last active.")] | UnsetType = UNSET
     resumes: Annotated[Time, describe("The end of the pause that the endpoint has asked for.")] | UnsetType = UNSET
     old_secrets_expire: Annotated[Time, describe("The end of a rotation that is in progress.")] | UnsetType = UNSET
+    unconfirmed: Annotated[bool, describe("Present and true while an SNS subscription is pending.")] | UnsetType = UNSET
     created: Time
     secret: Annotated[str, describe("The signing secret, only in the response that generated it.")] | UnsetType = UNSET
 
@@ -113,6 +114,7 @@ def target_out(target: PushTarget, endpoint: Endpoint | None, *, with_secret: bo
         since=timestamp(health.since_ms) if health.since_ms else UNSET,
         resumes=timestamp(health.resume_ms) if health.resume_ms > now_ms else UNSET,
         old_secrets_expire=timestamp(overlap_end_ms) if overlap_end_ms > now_ms else UNSET,
+        unconfirmed=target.is_pending or UNSET,
         created=timestamp(target.created_ms),
         secret=endpoint.secret if endpoint and with_secret else UNSET,
     )

@@ -16,6 +16,7 @@ class PushTargetOut(TypedDict):
     since: NotRequired[str]
     resumes: NotRequired[str]
     old_secrets_expire: NotRequired[str]
+    unconfirmed: NotRequired[bool]
     created: str
     secret: NotRequired[str]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import KeyScope
-from trimaran.api.http.request import JSON, check_idempotency_key, check_queue, parse, parse_large, too_large
+from trimaran.api.http.request import JSON, check_existing_name, check_idempotency_key, parse, parse_large, too_large
 from trimaran.api.native import publish, send, settle
 from trimaran.api.native.submit import submit_with
 from trimaran.api.native.tracing import trace_attributes
@@ -32,7 +32,7 @@ class _Kind:
 
     def check_name(self, caller: Caller, name: str) -> None:
         """Raise `Problem` unless `name` is valid, and the caller may make this request for it."""
-        check_queue(name, self.resource, self.resource)
+        check_existing_name(name, self.resource, self.resource)
         caller.submitter.require(Need(self.right, name))
 
 

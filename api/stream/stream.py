@@ -14,7 +14,7 @@ from trimaran.api.access.authentication import no_key, sign_in
 from trimaran.api.access.rights import Grant
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, to_problem
-from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_queue, parse, too_large
+from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_existing_name, parse, too_large
 from trimaran.api.native.receive import receive_of
 from trimaran.api.native.submit import submit_with
 from trimaran.api.stream import frames
@@ -123,7 +123,7 @@ class Stream(Channel):
                 raise _too_many_subscriptions("A stream", frames.SUBSCRIPTIONS_MAX)
             if len(frame.body) > REQUEST_BODY_BYTES_MAX:
                 raise too_large(REQUEST_BODY_BYTES_MAX)
-            check_queue(frame.queue, "queue")
+            check_existing_name(frame.queue, "queue")
             caller.submitter.require(Need(Right.RECEIVE, frame.queue))
             params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)
         except (Problem, ClusterError) as error:

@@ -124,7 +124,6 @@ async def test_push_queue_of_an_sns_subscription_offers_only_what_works(visitor)
     assert "Queue purged" in (await press(visitor, "purge", f"{SNS}/settings", name=SNS_QUEUE)).text
 
 
-@pytest.mark.xfail(strict=True, reason="the API refuses such a name in the parameters `queue` and `source`")
 @pytest.mark.parametrize("query", ["contains=news", f"state=dead&source={SNS_QUEUE}"], ids=["search", "source"])
 async def test_push_queue_of_an_sns_subscription_is_searched(visitor, query):
     await subscribe(visitor.node, visitor.endpoint)

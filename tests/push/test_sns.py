@@ -6,6 +6,7 @@ import aiohttp
 import pytest
 
 from tests.aws.callers import RefusedError
+from trimaran import AsyncClient
 from trimaran.api.access.sealing import make
 from trimaran.api.aws.sns import confirmations
 
@@ -55,6 +56,7 @@ async def test_nothing_is_routed_before_the_confirmation(node, hook):
     assert asked.headers["x-amz-sns-message-type"] == asked.json["Type"] == "SubscriptionConfirmation"
     await node.sns("Publish", TopicArn=TOPIC, Message="early")
     assert await state() == ("PendingConfirmation", "1", "0")
+    assert (await node.ok("GET", "/v1/push-targets"))["push_targets"][0]["unconfirmed"]
     arn = (await node.sns("ConfirmSubscription", TopicArn=TOPIC, Token=asked.json["Token"]))["SubscriptionArn"]
     assert await state() == ((await node.sns("Subscribe", **request))["SubscriptionArn"], "0", "1")
     published = await node.sns("Publish", TopicArn=TOPIC, Message="late")
@@ -190,3 +192,13 @@ async def test_dotnet_consumers_get_no_field_that_their_parser_rejects(node, hoo
         ["SigningCertURL", "SigningCertificateURL", "SigningCertificateURL"],
         "/sns",
     )
+
+
+async def test_backlog_of_a_subscription_can_be_received_over_a_stream(node, hook):
+    _, queue = await confirmed(node, hook, RawMessageDelivery="true")
+    await node.stop_pusher()
+    await node.sns("Publish", TopicArn=TOPIC, Message="x")
+    async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
+        (message,) = await client.queue(queue).receive_batch(10)
+        await message.ack()
+    await node.drained(queue)

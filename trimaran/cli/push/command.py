@@ -70,7 +70,10 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     elif not found:
         print_line("There are no push targets yet. Set one: trimaran push set QUEUE URL")
     else:
-        rows = ((each["queue"], each["url"], each["state"], each.get("reason")) for each in found)
+        rows = (
+            (each["queue"], each["url"], "unconfirmed" if "unconfirmed" in each else each["state"], each.get("reason"))
+            for each in found
+        )
         print_table(("queue", "url", "state", "last error"), rows)
     return Exit.DONE
 
