@@ -7,6 +7,7 @@ otherwise keep the pusher's CPU busy, and fill its memory, until the timeout.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -38,4 +39,5 @@ class BoundedConnector(aiohttp.TCPConnector):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._factory = partial[ResponseHandler](_BoundedHandler, loop=asyncio.get_running_loop())
+        handler: Callable[..., ResponseHandler] = _BoundedHandler
+        self._factory = partial(handler, loop=asyncio.get_running_loop())

@@ -36,6 +36,7 @@ WAIT_MS = 300_000
 RETRY_S = (0.05, 5.0)
 """The first and the longest pause after a receive that has failed or found nothing."""
 REPORT_INTERVAL_S = 1.0
+UNCONFIRMED_DELAY_MS = 60_000
 
 
 class Consumer:
@@ -164,8 +165,7 @@ class Consumer:
         size, timeout_s = COPIES * len(message.stored.data), target.record.settings.timeout_ms / 1000
         deadline_s = time.monotonic()
         try:
-            if destination.endpoint.sns and not target.record.is_pending and is_confirmation(message):
-                self._settler.ack(token, message.id)
+            if destination.endpoint.sns and self._is_withheld(target, token, message):
                 return
             headers, body = await target.payload(destination, message)
             size += (growth := len(body) - len(message.stored.data))
@@ -189,13 +189,25 @@ class Consumer:
             self._capacity.release(self._share, 1, size)
             self._request_ended.set()
 
+    def _is_withheld(self, target: Target, token: int, message: Message) -> bool:
+        """Settle an obsolete confirmation, or a message that was sent or redriven to a pending subscription's queue."""
+        if target.record.is_pending == is_confirmation(message):
+            return False
+        if target.record.is_pending:
+            self._settler.nack(
+                token, message.id, UNCONFIRMED_DELAY_MS, "the subscription is not confirmed", is_attempt=False
+            )
+        else:
+            self._settler.ack(token, message.id)
+        return True
+
     def _settle(self, target: Target, token: int, message: Message, result: Result, is_probe: bool) -> None:
         is_attempt = target.breaker.record(result, message.id, time.monotonic(), is_probe=is_probe)
         is_last = 0 < target.info.attempts_max <= message.delivery.attempt
         if result.kind is Kind.DELIVERED:
             self._settler.ack(token, message.id, result.reason if target.info.keeps_history else "")
-        elif target.record.is_pending and is_attempt and is_last and is_confirmation(message):
-            self._settler.ack(token, message.id)  # it must not reach the subscription's dead-letter queue
+        elif target.record.is_pending and is_attempt and is_last:
+            self._settler.ack(token, message.id)  # a confirmation must not reach the dead-letter queue
         else:
             delay_ms = target.retry_delay_ms(token, message, result)
             self._settler.nack(token, message.id, delay_ms, result.reason, is_attempt=is_attempt)

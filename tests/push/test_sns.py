@@ -202,3 +202,13 @@ async def test_backlog_of_a_subscription_can_be_received_over_a_stream(node, hoo
         (message,) = await client.queue(queue).receive_batch(10)
         await message.ack()
     await node.drained(queue)
+
+
+async def test_message_in_the_queue_of_a_pending_subscription_waits_for_the_confirmation(node, hook):
+    _, queue = await subscribe(node, hook.url, **ONE_ATTEMPT)
+    await node.send("direct", queue=queue)
+    await node.until(queue, ready=0, leased=0, delayed=1)
+    (asked,) = hook.posts
+    await visit(asked.json["SubscribeURL"])
+    await node.shard.advance_time(60, [])
+    assert (await hook.wait_for(2)).body == b"direct"
