@@ -74,7 +74,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.MANAGED_BY_SNS: (
         409,
         "This belongs to the SNS subscription of an HTTP endpoint",
-        "Change the subscription through SNS, or delete it, which deletes its queue too.",
+        "Change or test the subscription through SNS, or delete it, which deletes its queue too.",
     ),
     refusals.QUOTA_NOT_FOUND: (404, "There is no such quota", "GET /v1/quotas lists them."),
     refusals.QUOTA_LIMIT: (409, "There are too many quotas", "Delete some, or cover several names with one pattern."),

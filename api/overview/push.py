@@ -55,7 +55,7 @@ def _advice(target: PushTarget) -> tuple[str, str]:
             "Its messages are kept. Resume it when the endpoint is back.",
             f"trimaran push resume {name}",
         )
-    remedy = "Fix the cause. Deliveries continue by themselves, and the next success clears this."
+    remedy = "Fix the cause. The next successful delivery clears this, and trimaran push resume ends the wait for it."
     return remedy, f"trimaran push {'show' if is_sns else 'test'} {name}"
 
 

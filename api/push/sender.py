@@ -20,7 +20,7 @@ from yarl import URL
 
 from trimaran import __version__
 from trimaran.api.push.allow_list import AllowList, Refusal
-from trimaran.api.push.connector import BoundedConnector
+from trimaran.api.push.connector import READ_BYTES_MAX, BoundedConnector
 from trimaran.api.push.endpoints import Endpoint, parse_url
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.responses import Kind, Result, result_of
@@ -115,6 +115,8 @@ class Sender:
             cookie_jar=aiohttp.DummyCookieJar(),
             auto_decompress=False,
             read_bufsize=RESPONSE_BYTES_MAX,
+            max_field_size=READ_BYTES_MAX,
+            max_headers=READ_BYTES_MAX,
         )
         return session
 
@@ -149,4 +151,4 @@ def _result_of_error(error: Exception, timeout_s: float) -> Result:
             return Result(Kind.FAILED, f"no response within {timeout_s:g} s")
         case aiohttp.ClientConnectionError() | OSError():
             return Result(Kind.FAILED, "the connection was closed before the response")
-    return Result(Kind.FAILED, "the response is not valid HTTP")
+    return Result(Kind.FAILED, f"the response is not valid HTTP, or its headers exceed {READ_BYTES_MAX >> 10} KiB")

@@ -4,7 +4,10 @@ An *outage* begins after `FAILURES_MIN` consecutive failures. Failures that the 
 each message, so one bad message never slows the others. During an outage, one *probe* is in flight at a time.
 
 A probe uses up an attempt only if its message may be the cause. Otherwise a run of bad messages could block a queue
-forever. The breaker reads no clock: times are monotonic seconds.
+forever. If such a message has failed before, its probe says nothing new about the endpoint, so the next one follows at
+once. Otherwise the retries of a few bad messages would take every probe from the good ones.
+
+The breaker reads no clock: times are monotonic seconds.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ class Breaker:
         self._suspects: set[object] = set()
         self._outage_began_s = now_s if health.state == "probing" else None
         self._probe_s, self._interval_s = now_s, PROBE_INTERVAL_S[0]
+        self._next_charge_s = now_s
         self.paused_until_s = now_s + min(max(0, health.resume_ms - now_ms), PUSH_PAUSE_MS_MAX) / 1000
 
     @property
@@ -59,7 +63,7 @@ class Breaker:
             0 if self._outage_began_s is None else min(round(500 * (now_s - self._outage_began_s)), PUSH_PAUSE_MS_MAX)
         )
 
-    def record(self, result: Result, message_id: int, now_s: float, *, is_probe: bool) -> bool:
+    def record(self, result: Result, message_id: int, now_s: float, *, is_probe: bool, is_retry: bool = False) -> bool:
         """Record the result of a request, and return whether it counts as an attempt of its message."""
         kind = result.kind
         if self._is_gone:
@@ -77,7 +81,11 @@ class Breaker:
             self._suspects.clear()
             self._outage_began_s, self._interval_s = None, PROBE_INTERVAL_S[0]
             return True
-        if self.is_in_outage:
+        if self._outage_began_s is not None:
+            has_failed_before = is_retry or message_id in self._suspects
+            self._suspects.add(message_id)
+            if is_probe and kind is Kind.FAILED and has_failed_before:
+                return self._charge_retry(now_s, now_s - self._outage_began_s)
             if is_probe:
                 self._interval_s = min(2 * self._interval_s, PROBE_INTERVAL_S[1])
                 self._probe_s = now_s + self._interval_s
@@ -86,3 +94,10 @@ class Breaker:
         if kind is Kind.BLOCKED or len(self._suspects) >= FAILURES_MIN:
             self._outage_began_s, self._probe_s = now_s, now_s + self._interval_s
         return kind is not Kind.BLOCKED
+
+    def _charge_retry(self, now_s: float, outage_s: float) -> bool:
+        """Let the repeated probes together use attempts no faster than the other probes do."""
+        if now_s < self._next_charge_s:
+            return False
+        self._next_charge_s = now_s + min(outage_s, PROBE_INTERVAL_S[1])
+        return True

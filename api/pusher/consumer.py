@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from contextlib import suppress
 
 from trimaran.api.aws.shared_state import SharedState
@@ -48,6 +49,8 @@ class Consumer:
         self._tasks = asyncio.TaskGroup()
         self._settler = Settler(shared.push, target.record.queue, self._tasks)
         self._requests: set[asyncio.Task[None]] = set()
+        self._in_flight = Counter[str]()
+        """By URL, so that the hanging requests to a replaced one do not delay its successor."""
         self._changed, self._request_ended = asyncio.Event(), asyncio.Event()
         self._is_stopped = self._is_reporting = False
 
@@ -98,7 +101,8 @@ class Consumer:
         next_s = target.breaker.next_request_s
         if next_s is None or next_s > time.monotonic():
             return 0
-        return max(0, (1 if target.breaker.is_in_outage else target.record.settings.concurrency) - len(self._requests))
+        concurrency = 1 if target.breaker.is_in_outage else target.record.settings.concurrency
+        return max(0, concurrency - self._in_flight[target.url])
 
     async def _wait_for_slots(self, target: Target) -> int:
         while True:
@@ -149,6 +153,7 @@ class Consumer:
             self._capacity.add(self._share, 1, COPIES * len(copy.data))
             request = self._deliver(target, destination, receive.token, message, start_by_s, is_probe)
             self._requests.add(self._tasks.create_task(request))
+        self._in_flight[target.url] += len(places)
         return len(places)
 
     async def _submit(self, receive: Receive) -> tuple[Received, memoryview]:
@@ -185,6 +190,7 @@ class Consumer:
                 )
             raise
         finally:
+            self._in_flight[target.url] -= 1
             self._requests.discard(asyncio.current_task())
             self._capacity.release(self._share, 1, size)
             self._request_ended.set()
@@ -202,7 +208,9 @@ class Consumer:
         return True
 
     def _settle(self, target: Target, token: int, message: Message, result: Result, is_probe: bool) -> None:
-        is_attempt = target.breaker.record(result, message.id, time.monotonic(), is_probe=is_probe)
+        is_attempt = target.breaker.record(
+            result, message.id, time.monotonic(), is_probe=is_probe, is_retry=message.delivery.attempt > 1
+        )
         is_last = 0 < target.info.attempts_max <= message.delivery.attempt
         if result.kind is Kind.DELIVERED:
             self._settler.ack(token, message.id, result.reason if target.info.keeps_history else "")

@@ -35,6 +35,11 @@ class Target:
         self._destination: Destination | None = None
         self._signer: Signer | None = None
 
+    @property
+    def url(self) -> str:
+        """The endpoint's URL; empty until `open` has succeeded."""
+        return "" if self._destination is None else self._destination.endpoint.url
+
     def open(self) -> Destination | None:
         """Return the destination. If the seal key cannot decrypt it, record a failure and return None."""
         if self._destination is None:
@@ -63,9 +68,10 @@ class Target:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
         settings, about = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF), message.delivery.about
         delay_ms = max(backoff_ms(settings, message.delivery.attempt, token, message.id), result.pause_ms)
-        if result.kind in (Kind.FAILED, Kind.UNAVAILABLE) and not (result.pause_ms or (about and about.group)):
-            return max(delay_ms, self.breaker.set_aside_ms(time.monotonic()))
-        return delay_ms
+        if result.pause_ms or result.kind not in (Kind.FAILED, Kind.UNAVAILABLE):
+            return delay_ms
+        aside_ms = self.breaker.set_aside_ms(time.monotonic())
+        return max(delay_ms, min(aside_ms, MINUTE_MS) if about and about.group else aside_ms)  # it may block its group
 
     @property
     def is_report_due(self) -> bool:

@@ -49,9 +49,9 @@ def test_retry_after_takes_seconds_and_dates(text, pause_ms):
 @pytest.mark.parametrize(("status", "attempts"), [(None, 5), (429, 5), (502, 5), (503, 5), (500, 15), (404, 15)])
 def test_outage_is_probed_at_most_a_minute_apart(breaker, status, attempts):
     used, times = sum(record(breaker, status, number) for number in range(200)), [0]
-    for _ in range(10):
+    for number in range(200, 210):
         times.append(breaker.next_request_s)
-        used += record(breaker, status, now_s=times[-1], is_probe=True)
+        used += record(breaker, status, number, now_s=times[-1], is_probe=True)
     assert times == [0, 0.5, 1.5, 3.5, 7.5, 15.5, 31.5, 63.5, 123.5, 183.5, 243.5]
     assert (used, breaker.state(300), breaker.set_aside_ms(300)) == (attempts, "probing", 150_000)
     record(breaker, 200, now_s=300, is_probe=True)
@@ -67,6 +67,13 @@ def test_outage_is_probed_at_most_a_minute_apart(breaker, status, attempts):
 def test_bad_messages_use_their_attempts_and_slow_no_other(breaker, status, messages):
     assert all(record(breaker, status, number % messages) for number in range(100))
     assert (breaker.state(0), breaker.next_request_s) == ("failing", 0)
+
+
+def test_retries_of_bad_messages_neither_delay_the_next_probe_nor_use_attempts_quickly(breaker):
+    for number in range(100):
+        record(breaker, 500, number)
+    charged = [now_s for now_s in range(1, 200) if record(breaker, 500, now_s % 100, now_s, is_probe=True)]
+    assert (breaker.next_request_s, charged) == (0.5, [1, 2, 4, 8, 16, 32, 64, 124, 184])
 
 
 def test_one_message_detects_an_unreachable_endpoint(breaker):

@@ -11,7 +11,7 @@ from tests.push.receiver import hang, receiver
 from trimaran.api.access.sealing import make
 from trimaran.api.push.allow_list import Refusal
 from trimaran.api.push.context import UNREADABLE
-from trimaran.api.pusher import consumer
+from trimaran.api.pusher import breaker, consumer
 from trimaran.api.pusher.capacity import Capacity
 
 TEXT = "text/plain; charset=utf-8"
@@ -121,6 +121,30 @@ async def test_retry_after_and_410_stop_every_pusher_and_use_no_attempt(node, ho
     await node.until(ready=0, leased=0, delayed=int(status != 410))
     await node.shard.advance_time(600, [])
     await node.drained()
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+async def test_retries_of_bad_messages_do_not_starve_a_good_one(node, hook, fifo, monkeypatch):
+    monkeypatch.setattr(breaker, "PROBE_INTERVAL_S", (0.01, 60))
+    hook.respond = lambda _, post: 200 if post.body == b"good" else 500
+    await node.target(hook.url, settings={"fifo": fifo}, concurrency=50)
+    await node.send(*({"body": "bad"} | ({"group": str(number)} if fifo else {}) for number in range(30)))
+    await node.until("jobs/push", state="probing")
+    await node.send({"body": "good", "group": "last"})
+    await node.until(bytes=30 * len("bad"))
+
+
+async def test_hanging_requests_count_for_their_url_but_not_for_a_new_one(node, hook):
+    hook.respond = hang
+    await node.target(hook.url, concurrency=2, timeout_ms=600_000)
+    await node.send(*range(5))
+    await hook.wait_for(2)
+    await node.ok("POST", "/v1/queues/jobs/push/rotate-secret")
+    await barrier(node)
+    async with receiver() as other:
+        await node.ok("PUT", "/v1/queues/jobs/push", {"url": other.url})
+        await other.wait_for(3)
+    assert len(hook.posts) == 2
 
 
 async def test_deliveries_continue_after_retry_after(node, hook):

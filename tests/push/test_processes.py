@@ -104,6 +104,20 @@ async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, 
     )
 
 
+@pytest.mark.extended
+async def test_frozen_pusher_is_replaced_and_the_others_are_not(tmp_path, hook):
+    async with Cluster(tmp_path, extra=(*ALLOW, *LONG_TIMEOUTS)) as cluster:
+        await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})
+        await cluster.ok("n1", "PUT", "/v1/queues/jobs/push", {"url": hook.url})
+        await cluster.ok("n1", "POST", "/v1/queues/jobs/messages", {"body": "before"})
+        await hook.wait_for(1)
+        leader, pushers = await cluster.leader(), {name: node.pusher() for name, node in cluster.nodes.items()}
+        os.kill(pushers[leader], signal.SIGSTOP)
+        await cluster.ok("n1", "POST", "/v1/queues/jobs/messages", {"body": "after"})
+        await hook.wait_for(2)
+        assert [name for name, node in cluster.nodes.items() if node.pusher() != pushers[name]] == [leader]
+
+
 async def test_own_ports_are_refused_and_different_allow_lists_are_reported(tmp_path, hook):
     async def reports(code):
         return code in str(await cluster.ok("n1", "GET", "/v1/problems"))

@@ -18,6 +18,8 @@ from trimaran.api.push.responses import Kind
 from trimaran.api.push.sender import Destination, Sender
 from trimaran.cluster.network.wire import MemberReport
 
+INVALID = "the response is not valid HTTP, or its headers exceed 32 KiB"
+
 
 async def post(url, allow="loopback", timeout_s=30, member="", times=1):
     router = FakeClient()
@@ -69,10 +71,10 @@ async def test_url_is_sent_unchanged_with_its_credentials_as_a_header(hook):
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", None, "HTTP 200 OK"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx", b"", "HTTP 200 OK"),
         (b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 1\r\n\r\nx", b"", "HTTP 200 OK"),
-        (b"HTTP/1.1 200 OK\r\n", b"X: secret\r\n", "the response is not valid HTTP"),
-        (b"", b"HTTP/1.1 102 Processing\r\n\r\n" * 100, "the response is not valid HTTP"),
+        (b"HTTP/1.1 200 OK\r\n", b"X: secret\r\n", INVALID),
+        (b"", b"HTTP/1.1 102 Processing\r\n\r\n" * 100, INVALID),
         (b"", b"HTTP/1.1 204 OK\r\n\r\n" * 9999, "HTTP 204 No Content"),
-        (b"SSH-2.0-secret\r\n", b"", "the response is not valid HTTP"),
+        (b"SSH-2.0-secret\r\n", b"", INVALID),
         (b"", b"", "the connection was closed before the response"),
     ],
     ids=[
@@ -106,6 +108,12 @@ async def test_endless_or_broken_response_ends_without_being_quoted(head, repeat
     async with asyncio.timeout(20), await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         assert (await post(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout_s=600)).reason == reason
         await closed.wait()
+
+
+async def test_success_with_large_headers_is_a_delivery(hook):
+    headers = {"Content-Security-Policy": "x" * 20_000} | {f"X-{number}": "" for number in range(300)}
+    hook.respond = lambda *_: web.Response(headers=headers)
+    assert (await post(hook.url, times=2)).kind is Kind.DELIVERED
 
 
 async def test_network_failures_are_named(hook, tmp_path):

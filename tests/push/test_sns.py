@@ -199,8 +199,9 @@ async def test_backlog_of_a_subscription_can_be_received_over_a_stream(node, hoo
     await node.stop_pusher()
     await node.sns("Publish", TopicArn=TOPIC, Message="x")
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
-        (message,) = await client.queue(queue).receive_batch(10)
-        await message.ack()
+        async for message in client.queue(queue).receive():
+            await message.ack()
+            break
     await node.drained(queue)
 
 

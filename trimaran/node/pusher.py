@@ -18,6 +18,7 @@ from trimaran.api.push.context import PushContext
 from trimaran.api.pusher.pusher import Pusher
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls
+from trimaran.cluster.runtime.kill_timer import kill_when_frozen
 from trimaran.cluster.runtime.process import (
     configure_logging,
     die_with_parent,
@@ -31,6 +32,8 @@ from trimaran.node.serve import GatewayConfig, seal_key, tls_files
 
 DESCRIPTORS = 16_384
 """Enough for the requests in flight, and for the idle connections of the last seconds."""
+FROZEN_S = 30
+"""No other node takes over from a frozen pusher, so after this time it is killed, and the supervisor restarts it."""
 GC_THRESHOLDS = (10_000, 2, 2)
 """Failed requests leave reference cycles in the HTTP client, so unlike in a gateway, no survivors are frozen."""
 
@@ -48,10 +51,11 @@ async def run(config: Config, process: GatewayConfig) -> None:
     seal_file = SealFile(None if process.unsealed else seal_key(config))
     context = PushContext(router, seal_file, config.push_allow, timeout_ms)
     pusher = Pusher(SharedState(context, SigningKeys(router, seal_file, timeout_ms)), config.public_url)
-    following = forever(pusher.run())
+    tasks = [forever(pusher.run()), forever(kill_when_frozen(FROZEN_S))]
     _log.info("pusher started", push_allow=config.push_allow, descriptors=raise_descriptor_limit(DESCRIPTORS))
     await stopped.wait()
-    following.cancel()
+    for task in tasks:
+        task.cancel()
     await pusher.close(grace_s=timeout_ms / 2000)
     await context.sender.close()
     await router.close()
