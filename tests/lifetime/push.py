@@ -54,7 +54,8 @@ class Receiver(Application):
 
     async def _record(self, request: web.Request) -> web.Response:
         headers = {name.lower(): value for name, value in request.headers.items()}
-        self._posts.append(post := Post(headers, await request.read(), random.random() >= REJECTED_SHARE))
+        post = Post(headers, await request.read(), random.random() >= REJECTED_SHARE)
+        self._posts.append(post)
         return web.Response(status=204 if post.is_accepted else 500)
 
     def take_posts(self) -> list[Post]:

@@ -1,9 +1,12 @@
 """The lifetime run's model reports each kind of violation, and accepts what the guarantees allow."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.lifetime.contents import Content
 from tests.lifetime.model import Message, Observed, QueueModel
+from tests.lifetime.push import Receiver
 from tests.lifetime.violation import Violation
 
 EMPTY, BYTE = Content("", {}), Content(b"\0", {})
@@ -93,3 +96,14 @@ def test_model_accepts_repeated_pushes_but_reports_a_lost_or_overtaken_one():
         push((1, 500), (2, 204), (3, 204))
     with pytest.raises(Violation, match="out of order: message 1"):
         push((1, 500), (2, 204), (1, 204), (3, 204))
+
+
+async def test_push_endpoint_keeps_a_request_whose_body_arrives_during_a_poll():
+    async def read():
+        assert endpoint.take_posts() == []
+        return b"late"
+
+    endpoint = Receiver.__new__(Receiver)
+    endpoint._posts = []
+    await endpoint._record(SimpleNamespace(headers={}, read=read))
+    assert [post.body for post in endpoint.take_posts()] == [b"late"]
