@@ -36,13 +36,12 @@ class Sender(NamedTuple):
 
 ANONYMOUS = Sender(Grant(AccessKey("anonymous", "", roles=(), queues=())), None)
 """A sender without any right."""
-_CONFIRM = "ConfirmSubscription"
 
 
 def is_subscribe_url(request: web.Request) -> bool:
     """Whether an endpoint is visiting its `SubscribeURL`, whose token is its credential."""
     is_get = request.method == "GET" and "X-Amz-Target" not in request.headers
-    return is_get and request.query.getall("Action", None) == [_CONFIRM]
+    return is_get and request.query.getall("Action", None) == ["ConfirmSubscription"] and "Token" in request.query
 
 
 async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[Sender, bytes]:
@@ -88,7 +87,7 @@ def check_unsigned_get(request: web.Request, sender: Sender, action: str) -> Non
     Without access keys, a signature in the query string proves nothing. A signature in a header is accepted, because a
     web page cannot set one. Raises `AwsError`.
     """
-    if action == _CONFIRM:
+    if sender is ANONYMOUS:
         return
     is_signed = request.headers.get("Authorization", "").startswith(sigv4.ALGORITHM)
     if sender.claim is None and request.method == "GET" and not is_signed and not action.startswith(("Get", "List")):

@@ -38,6 +38,7 @@ FORBIDDEN_EVENTS = frozenset(
     {
         "shard failed",
         "gateway failed",
+        "pusher failed",
         "this release is too old for the cluster",
         "unexpected error",
         "a request failed unexpectedly",

@@ -102,7 +102,8 @@ async def test_run_of_bad_messages_ends_as_dead_letters(node, hook, fifo):
     await node.target(hook.url, settings={"attempts_max": 2, "fifo": fifo}, concurrency=1)
     await node.send(*({"body": str(number)} | ({"group": "g"} if fifo else {}) for number in range(10)))
     await node.drained(dead=8)
-    assert len(hook.posts) == 8 * 2 + 2
+    attempts = {(int(post.body), post.headers["trimaran-attempt"]) for post in hook.posts}  # a probe may repeat one
+    assert attempts == {(number, "1") for number in range(10)} | {(number, "2") for number in range(8)}
 
 
 @pytest.mark.parametrize(("status", "state"), [(429, "throttled"), (503, "throttled"), (410, "disabled")])
