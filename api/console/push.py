@@ -34,7 +34,7 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Perform the action of the button that was pressed. A refused form is shown again as it was typed."""
+    """Perform the action of the button that was pressed. A refused form is shown again with its input."""
     if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
         raise too_large(REQUEST_BODY_BYTES_MAX)
     try:

@@ -132,7 +132,7 @@ async def test_push_queue_of_an_sns_subscription_is_searched(visitor, query):
 
 async def test_push_pages_fit_the_viewport_and_are_accessible(chromium, visitor):
     if not AXE.exists():
-        pytest.skip("that everybody can use a page is checked with axe: python -m tests.clients.npm")
+        pytest.skip("the accessibility check needs axe: python -m tests.clients.npm")
     await subscribe(visitor.node, visitor.endpoint)
     url, found = f"http://127.0.0.1:{visitor.node.port}/console", {}
     async with chromium.tab() as tab:
