@@ -1,6 +1,7 @@
 """Sends a live node valid and invalid requests generated from its OpenAPI description, and checks the responses.
 
-The cases are the same in every run. `make fuzz EXAMPLES=200` generates more, and different ones each time.
+The seed is fixed, but Hypothesis also draws constants from our source, so the cases change with it.
+`make fuzz EXAMPLES=200` generates more, and different ones each time.
 """
 
 from __future__ import annotations
@@ -27,7 +28,11 @@ pytestmark = pytest.mark.processes
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "0"))
 """The requests of each kind per operation. With 0, a few fixed ones are used."""
 HELD = 500
-OPERATIONS = [found.ok() for found in schemathesis.openapi.from_dict(document(ROUTES)).get_all_operations()]
+SCHEMA = schemathesis.openapi.from_dict(document(ROUTES))
+# An invalid request that is also too large is rejected for its size, before it is decoded.
+REJECTION = SCHEMA.config.checks.negative_data_rejection
+REJECTION.expected_statuses = [*REJECTION.expected_statuses, "413"]
+OPERATIONS = [found.ok() for found in SCHEMA.get_all_operations()]
 NOT_HELD_AGAINST = {
     # A schema cannot express everything: conflicting settings, malformed receipts, or integers written as 1.0.
     GenerationMode.POSITIVE: [positive_data_acceptance, negative_data_rejection],
