@@ -93,6 +93,10 @@ SEALED_SIGNING_LEVEL = 9
 """New keys that sign notifications are sealed, and can be rotated (`storage.rules.topics`)."""
 PUSH_LEVEL = 9
 """Push targets, the receives of pushers, and subscription queues (`storage.rules.push`)."""
+DOTTED_KEYS_LEVEL = 9
+"""In body filters and in bodies, a key with dots is a path (`storage.filters.filter`)."""
+RETROACTIVE_DELAY_LEVEL = 9
+"""A queue's changed delay can apply to its waiting messages (`storage.rules.reordering`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

@@ -16,7 +16,18 @@ from trimaran.storage.filters.conditions import (
     read_conditions,
 )
 from trimaran.storage.filters.fields import nesting, number, without_strings
-from trimaran.storage.filters.filter import AllOf, AnyOf, Check, Filter, FilterScope, KeyCheck, ObjectCheck, summarize
+from trimaran.storage.filters.filter import (
+    AllOf,
+    AnyOf,
+    Check,
+    Filter,
+    FilterScope,
+    KeyCheck,
+    ObjectCheck,
+    PathCheck,
+    summarize,
+)
+from trimaran.storage.levels import DOTTED_KEYS_LEVEL, LEVEL_MAX
 from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     FILTER_COMBINATIONS_MAX,
@@ -32,33 +43,49 @@ _JSON_NESTING_MAX = 2 * FILTER_NESTING_MAX + 4
 _INTEGER_CHARACTERS_MAX = 18
 """Integers up to this length are converted directly, without further checks."""
 
+_Placed = tuple[tuple[str, ...], Check]
+"""A check, after the path of the object that it applies to."""
 
-def compile_filter(policy: bytes | str, on: FilterScope = "attributes") -> Filter:
-    """Compile a filter from JSON. For any invalid input this raises `FilterError`, and no other exception."""
-    compiler = _Compiler(on)
+
+def compile_filter(policy: bytes | str, on: FilterScope = "attributes", level: int = LEVEL_MAX) -> Filter:
+    """Compile a filter from JSON. For any invalid input this raises `FilterError`, and no other exception.
+
+    The cluster's `level` decides the meaning of dots, so that leaders of all releases agree. It never affects validity.
+    """
+    compiler = _Compiler(on, has_paths=on == "body" and level >= DOTTED_KEYS_LEVEL)
     members = _parsed(policy)
-    check, combinations = compiler.all_of(members, "", 1, 1)
+    checks, combinations = compiler.all_of(members, "", 1, 1, 1)
     if combinations > FILTER_COMBINATIONS_MAX:
         detail = (
             f"the filter has {combinations} combinations of conditions, at most {FILTER_COMBINATIONS_MAX} are allowed"
         )
         raise FilterError("", "too_complex", detail, FILTER_COMBINATIONS_MAX)
-    return Filter(on, check)
+    return Filter(on, compiler.nest(checks))
 
 
 class _Compiler:
     """Compiles one filter, counting its keys and wildcard stars against the limits."""
 
-    def __init__(self, on: FilterScope) -> None:
-        self._on = on
+    def __init__(self, on: FilterScope, *, has_paths: bool) -> None:
+        self._on, self._has_paths = on, has_paths
         self._keys = 0
         self._stars = 0
 
-    def all_of(self, members: Any, position: str, nested: int, level: int) -> tuple[Check, int]:
-        """Compile one object. Returns its check and its number of combinations.
+    def nest(self, placed: list[_Placed]) -> Check:
+        """Combine checks in their order. Those with a common path share its object, however it was spelled."""
+        groups: dict[str | Check, list[_Placed]] = {}
+        for path, check in placed:
+            groups.setdefault(path[0] if path else check, []).append((path[1:], check))
+        kind = PathCheck if self._has_paths else ObjectCheck
+        checks = [kind(key, self.nest(inner)) if isinstance(key, str) else key for key, inner in groups.items()]
+        return checks[0] if len(checks) == 1 else AllOf(checks)
+
+    def all_of(self, members: Any, position: str, nested: int, level: int, depth: int) -> tuple[list[_Placed], int]:
+        """Compile one object. Returns its checks and its number of combinations.
 
         Combinations are counted as in SNS: each key's number of conditions is multiplied by its nesting level, the keys
         are multiplied together, and alternatives are added. Unlike `level`, `nested` also counts each `$or` as a level.
+        `depth` instead counts each dot in a key.
         """
         if type(members) is not Members:
             raise FilterError(position, "not_an_object", "expected an object")
@@ -67,7 +94,7 @@ class _Compiler:
         if nested > FILTER_NESTING_MAX:
             detail = f"objects can be nested at most {FILTER_NESTING_MAX} levels deep"
             raise FilterError(position, "too_deep", detail, FILTER_NESTING_MAX)
-        checks: list[Check] = []
+        checks: list[_Placed] = []
         combinations = 1
         seen: set[str] = set()
         for key, value in members:
@@ -76,26 +103,27 @@ class _Compiler:
             if key in seen:
                 raise FilterError(at, "repeated_key", "duplicate key; put its conditions in one list")
             seen.add(key)
-            check, count = self._member(key, value, at, nested, level)
-            checks.append(check)
+            placed, count = self._member(key, value, at, nested, level, depth)
+            checks += placed
             combinations *= count
-        return (checks[0] if len(checks) == 1 else AllOf(checks)), combinations
+        return checks, combinations
 
-    def _member(self, key: str, value: Any, at: str, nested: int, level: int) -> tuple[Check, int]:
+    def _member(self, key: str, value: Any, at: str, nested: int, level: int, depth: int) -> tuple[list[_Placed], int]:
         if key == OR:
-            return self._any_of(value, at, nested, level)
+            return self._any_of(value, at, nested, level, depth)
+        path = tuple(key.split(".", max(0, FILTER_NESTING_MAX - depth))) if self._has_paths else (key,)
         if type(value) is Members:
             if self._on == "attributes":
                 raise FilterError(at, "nested", "attributes cannot be nested; use a list of conditions")
-            check, combinations = self.all_of(value, at, nested + 1, level + 1)
-            return ObjectCheck(key, check), combinations
+            checks, combinations = self.all_of(value, at, nested + 1, level + 1, depth + len(path))
+            return [(path + inner, check) for inner, check in checks], combinations
         if type(value) is not list:
             raise FilterError(at, "not_a_list", "expected a list of conditions")
         conditions = read_conditions(value, at)
         self._count(conditions, at)
-        return KeyCheck(key, conditions, at, summarize(value)), conditions.size * level
+        return [(path[:-1], KeyCheck(path[-1], conditions, at, summarize(value)))], conditions.size * level
 
-    def _any_of(self, value: Any, at: str, nested: int, level: int) -> tuple[Check, int]:
+    def _any_of(self, value: Any, at: str, nested: int, level: int, depth: int) -> tuple[list[_Placed], int]:
         if type(value) is not list or len(value) < 2:
             raise FilterError(at, "bad_or", f"{OR} takes a list of two or more objects")
         checks: list[Check] = []
@@ -106,10 +134,10 @@ class _Compiler:
                 raise FilterError(
                     place, "bad_or", f"a key in {OR} cannot have an operator's name; SNS would misread it"
                 )
-            check, count = self.all_of(alternative, place, nested + 1, level)
-            checks.append(check)
+            placed, count = self.all_of(alternative, place, nested + 1, level, depth)
+            checks.append(self.nest(placed))
             combinations += count
-        return AnyOf(checks, at), combinations
+        return [((), AnyOf(checks, at))], combinations
 
     def _count(self, conditions: Conditions, at: str) -> None:
         self._keys += 1

@@ -7,6 +7,9 @@ describes the language, and its examples run as tests.
 
     {"kind": ["order", {"prefix": "refund."}], "total": [{"numeric": [">=", 100]}], "test": [{"exists": false}]}
 
+From level 9 on, `{"a.b": …}` and `{"a": {"b": …}}` are two *spellings* of one field, in body filters and in bodies.
+The compiler nests the filter's keys, and `PathCheck` finds the body's spellings.
+
 A filter is compiled once (`storage.filters.compiler`). Matching is a pure function of the filter's text and the
 message's bytes, with bounded cost, so that every replica gets the same result. It uses no clock, no locale and no
 user-supplied regular expressions.
@@ -37,6 +40,8 @@ _READ_CHARACTERS = 128
 """Characters that can be searched for one part of a wildcard in one step."""
 _FOLD_CHARACTERS = 8
 """Characters of a non-ASCII string that can be converted to lower case in one step."""
+_MERGE_STEPS = 10
+"""Fixed cost of combining an object with the dotted keys beside it."""
 _SHOWN_CHARACTERS_MAX = 200
 """Maximum length of a condition or value quoted in an explanation."""
 _MISSING = object()
@@ -114,6 +119,10 @@ class Filter:
         return mismatch, steps + _EXPLANATION_STEPS_MAX - max(0, counter.left)
 
 
+class _Spellings(list[Any]):
+    """The values of a field that one body spells in several ways."""
+
+
 class _StepLimitError(Exception):
     pass
 
@@ -153,6 +162,8 @@ class Check(Protocol):
     """A node of a compiled filter. `cost` bounds the conditions that it evaluates on one object."""
 
     cost: int
+    names: frozenset[str]
+    """The members that it looks up in that object."""
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether the object satisfies this check."""
@@ -165,7 +176,7 @@ class KeyCheck:
     """A key with conditions. An object counts as a missing value, and an array is tested element by element."""
 
     def __init__(self, key: str, conditions: Conditions, position: str, wanted: str) -> None:
-        self._key = key
+        self._key, self.names = key, frozenset((key,))
         self._test, self._absent, self.cost = conditions.test, conditions.absent, conditions.cost
         self._reads, self._folds = conditions.reads, conditions.folds
         self._position = position
@@ -174,7 +185,7 @@ class KeyCheck:
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether the value, or any of its elements, meets a condition. A missing key matches only `exists: false`."""
         value = fields.get(self._key, _MISSING)
-        if type(value) is list:
+        if type(value) is list or type(value) is _Spellings:
             values = [element for element in counter.elements(value, self.cost) if type(element) is not dict]
             if self._reads or self._folds:
                 self._charge_for_strings(values, counter)
@@ -207,7 +218,7 @@ class ObjectCheck:
     """A key with a nested filter. It applies to the object there, to each object of an array, or else to `{}`."""
 
     def __init__(self, key: str, check: Check) -> None:
-        self._key = key
+        self._key, self.names = key, frozenset((key,))
         self._check = check
         self.cost = check.cost
 
@@ -235,11 +246,51 @@ class ObjectCheck:
         return self._check.mismatch(objects[0], counter)
 
 
+class PathCheck(ObjectCheck):
+    """An `ObjectCheck` for which a member `key.name` beside the object counts as the object's member `name`.
+
+    It looks up only the names that the filter uses, so other dotted keys in a body cost nothing.
+    """
+
+    def __init__(self, key: str, check: Check) -> None:
+        super().__init__(key, check)
+        self._dotted = {f"{key}.{name}": name for name in check.names}
+        self.names = self.names.union(self._dotted)
+
+    def _objects(self, fields: Fields, counter: _StepCounter) -> Sequence[Fields]:
+        value = fields.get(self._key)
+        if type(value) is not _Spellings and (not fields or self._dotted.keys().isdisjoint(fields.keys())):
+            if type(value) is list:
+                return super()._objects(fields, counter)
+            return (value if type(value) is dict else {},)
+        values = value if type(value) is _Spellings else [value]
+        shared = [each for each in values if type(each) is dict]
+        shared.append({name: fields[dotted] for dotted, name in self._dotted.items() if dotted in fields})
+        elements = counter.elements([each for each in values if type(each) is list], self.cost)
+        objects = [element for element in elements if type(element) is dict] or [{}]
+        return [self._merged([each, *shared], counter) for each in objects]
+
+    def _merged(self, objects: list[Fields], counter: _StepCounter) -> Fields:
+        """Combine the members of `objects` that the nested filter looks up."""
+        counter.charge(_MERGE_STEPS)
+        merged = {}
+        for name in self._check.names:
+            values = _Spellings()
+            for each in objects:
+                if name in each:
+                    values += each[name] if type(each[name]) is _Spellings else [each[name]]
+            counter.charge(len(objects) + len(values))
+            if values:
+                merged[name] = values if len(values) > 1 else values[0]
+        return merged
+
+
 class AllOf:
     """The conjunction of all keys in one object of the filter."""
 
     def __init__(self, checks: list[Check]) -> None:
         self._checks = tuple(checks)
+        self.names = frozenset(name for check in checks for name in check.names)
         self.cost = sum(check.cost for check in checks)
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
@@ -261,6 +312,7 @@ class AnyOf:
     def __init__(self, checks: list[Check], position: str) -> None:
         self._checks = tuple(checks)
         self._position = position
+        self.names = frozenset(name for check in checks for name in check.names)
         self.cost = sum(check.cost for check in checks)
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
@@ -280,7 +332,7 @@ class AnyOf:
 
 def summarize(value: Any) -> str:
     """Format a condition or value as JSON, truncated to a readable length."""
-    if type(value) is list and not isinstance(value, Members):
+    if isinstance(value, list) and not isinstance(value, Members):
         text = f"[{', '.join(map(summarize, value[:10]))}{', …' if len(value) > 10 else ''}]"
     elif isinstance(value, Members):
         text = f"{{{', '.join(f'{json.dumps(key)}: {summarize(item)}' for key, item in value)}}}"

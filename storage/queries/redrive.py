@@ -16,7 +16,8 @@ from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
-from trimaran.storage.filters.filter import Filter
+from trimaran.storage.filters.filter import Filter, FilterScope
+from trimaran.storage.levels import read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, REDRIVE_LOOK_BYTES_MAX, REDRIVE_LOOK_SEGMENTS_MAX
 from trimaran.storage.lookup import find_queue, read_messages, segments_after
 from trimaran.storage.operations.entry import Outcome
@@ -70,9 +71,10 @@ def answer(
 class DeadLetterFilter:
     """A compiled filter for dead letters. Raises `FilterError` if it is invalid."""
 
-    def __init__(self, chosen: RedriveFilter) -> None:
-        self._dead = _compiled(chosen.dead)
-        self._parts = [each for each in (_compiled(chosen.attributes), _compiled(chosen.body, body=True)) if each]
+    def __init__(self, chosen: RedriveFilter, level: int) -> None:
+        self._dead = _compiled(chosen.dead, "attributes", level)
+        parts = _compiled(chosen.attributes, "attributes", level), _compiled(chosen.body, "body", level)
+        self._parts = [each for each in parts if each]
 
     def matches_details(self, segment: Segment, budget: Budget) -> bool:
         """Whether the dead-letter details of a segment match."""
@@ -111,8 +113,8 @@ def dead_fields(dead: DeadLetterInfo) -> dict[str, str | int]:
     }
 
 
-def _compiled(text: str, *, body: bool = False) -> Filter | None:
-    return compile_filter(text, "body" if body else "attributes") if text else None
+def _compiled(text: str, on: FilterScope, level: int) -> Filter | None:
+    return compile_filter(text, on, level) if text else None
 
 
 compiled_filter = lru_cache(maxsize=64)(DeadLetterFilter)
@@ -212,7 +214,7 @@ def _chooser(queue: Queue, to: str, patterns: Sequence[str]) -> Callable[[Segmen
 
 def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) -> Outcome:
     try:
-        wanted = compiled_filter(query.filter)
+        wanted = compiled_filter(query.filter, read_level(state))
     except FilterError:
         return Refused(REDRIVE_FILTER)
     choose = _chooser(queue, query.to, query.patterns)
@@ -243,7 +245,7 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
     if redrive.undoes:
         return _next_undo(state, number, redrive, messages_max, budget)
     try:
-        wanted = compiled_filter(redrive.filter)
+        wanted = compiled_filter(redrive.filter, read_level(state))
     except FilterError:  # a gateway accepted the filter, so it must run a different version
         return StepRedrive(number, task, redrive.step, [], redrive.after, cause=REDRIVE_FILTER)
     choose = _chooser(queue, redrive.to, redrive.patterns)

@@ -57,7 +57,7 @@ def refusal(policy: Any, on: FilterScope = "attributes") -> FilterError:
 
 
 def test_docs_have_all_examples() -> None:
-    assert (len(rows("attributes")), len(rows("body")), len(rows("refused at"))) == (46, 19, 12)
+    assert (len(rows("attributes")), len(rows("body")), len(rows("refused at"))) == (46, 24, 12)
 
 
 @pytest.mark.parametrize(("policy", "message", "answer"), rows("attributes"))
@@ -481,6 +481,8 @@ def costly() -> list[tuple[str, Filter, bytes]]:
         ),
         ("ranges", compile_filter(json.dumps({"a": ranges}), "body"), b'{"a": [%b]}' % b",".join([b"0"] * 660)),
         ("networks", compile_filter(json.dumps({"a": networks}), "body"), json.dumps({"a": addresses}).encode()),
+        ("dotted", compile_filter(json.dumps(deep), "body"), b'{"a":[%b]}' % b",".join([b'{"a.a.a":{}}'] * 3000)),
+        ("dots", compile_filter(json.dumps({"a." * 500: [1]}), "body"), b'{"%b":1}' % (b"a." * 131_000)),
         ("array", compile_filter('{"a": [1]}', "body"), array),
         ("objects", compile_filter(json.dumps(deep), "body"), objects),
         (

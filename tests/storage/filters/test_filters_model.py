@@ -217,6 +217,49 @@ def test_filters_agree_with_the_naive_interpreter(policy: dict[str, Any], messag
             assert isinstance(found, list), "a position names a key and its conditions"
 
 
+def respelled(value: Any, chance: random.Random) -> Any:
+    """Move random members of nested objects into their parents, under dotted keys."""
+    if isinstance(value, list):
+        return [respelled(each, chance) for each in value]
+    if not isinstance(value, dict):
+        return value
+    result: dict[str, Any] = {}
+    for key, member in value.items():
+        if key not in ("a", "b", "c") or not isinstance(member, dict) or not member:
+            result[key] = respelled(member, chance)
+            continue
+        for name, inner in respelled(member, chance).items():
+            if name != "$or" and chance.random() < 0.5:
+                result[f"{key}.{name}"] = inner
+            else:
+                result.setdefault(key, {})[name] = inner
+    return result
+
+
+def test_dotted_keys_in_filter_and_body_mean_the_same_as_nested_ones() -> None:
+    chance, results = random.Random(7), []
+
+    def policy_of(depth: int) -> Any:
+        if not depth:
+            return [chance.choice([0, 1, {"exists": False}, {"exists": True}])]
+        if depth == 2 and chance.random() < 0.2:
+            return {"$or": [policy_of(2), policy_of(1)]}
+        return {key: policy_of(depth - 1) for key in chance.sample("ab", chance.choice([1, 1, 2]))}
+
+    def body_of(depth: int) -> Any:
+        if depth < 3 and chance.random() < 0.25:
+            return [body_of(depth) for _ in range(chance.randrange(3))]
+        return {key: body_of(depth - 1) for key in "ab" if chance.random() < 0.9} if depth else chance.randrange(2)
+
+    for _ in range(1000):
+        policy, body = policy_of(3), body_of(3)
+        compiled, fields = compiled_or_refused(written(respelled(policy, chance)), "body"), respelled(body, chance)
+        if isinstance(compiled, Filter):
+            results.append(wanted(policy, body))
+            assert compiled.matches(fields) == (compiled.explain(fields) is None) == results[-1], (policy, fields)
+    assert min(results.count(True), results.count(False)) > 100
+
+
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.text("ab", max_size=3), min_size=1, max_size=5), st.text("ab", max_size=3), st.integers(0, 20))
 def test_wildcards_agree_with_fnmatch(parts: list[str], between: str, missing: int) -> None:
