@@ -13,6 +13,7 @@ _NUMBER_CHUNK = struct.Struct(">IQ")
 _NUMBER_RANK_CHUNK = struct.Struct(">IQQ")
 _RANK_CHUNK = struct.Struct(">QQ")
 _ENTRY_CHUNK = struct.Struct(">QIQ")
+_NUMBER_CHUNK_DELAY = struct.Struct(">IQQ")
 _TURN = struct.Struct(">QQQ")
 
 PRESENT = b"\x01"
@@ -75,11 +76,13 @@ TIMER_HISTORIES = b"Y"
 TIMER_WORKFLOW = b"A"
 TIMER_WORKFLOW_CATALOG = b"V"
 TIMER_BLOCKED_STEPS = b"I"
+TIMER_DELAYS = b"Z"
 
 NUMBERED_TIMERS = frozenset(
     (
         TIMER_CHUNK,
         TIMER_DEDUP,
+        TIMER_DELAYS,
         TIMER_EXPIRY,
         TIMER_FILTER,
         TIMER_FORWARD,
@@ -541,6 +544,17 @@ def read_turn(key: bytes) -> tuple[int, bytes]:
 def chunk_subject(number: int, chunk_id: int) -> bytes:
     """Encode a chunk as a timer subject."""
     return _NUMBER_CHUNK.pack(number, chunk_id)
+
+
+def delays_subject(number: int, end_id: int, former_ms: int) -> bytes:
+    """Encode the state of a sweep for a changed delay as a timer subject."""
+    return _NUMBER_CHUNK_DELAY.pack(number, end_id, former_ms)
+
+
+def read_delays_subject(subject: bytes) -> tuple[int, int, int]:
+    """Parse the subject of such a sweep into queue number, end id and former delay."""
+    number, end_id, former_ms = _NUMBER_CHUNK_DELAY.unpack(subject)
+    return number, end_id, former_ms
 
 
 def read_timer(key: bytes) -> tuple[int, bytes, bytes]:

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, LONG_SQS_SETTING_LEVEL, QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
+from trimaran.storage.levels import (
+    LEVEL_MIN,
+    LONG_SQS_SETTING_LEVEL,
+    QUEUE_PAUSE_LEVEL,
+    RETROACTIVE_DELAY_LEVEL,
+    UNUSED_QUEUES_LEVEL,
+)
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
@@ -40,6 +46,8 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """Refuse to create the queue while its name is reserved by a `DeleteQueue` with `pause`."""
     owner: str = ""
     """The access key whose quota a new queue uses; empty if there is none."""
+    retroactive_delay: bool = False
+    """Apply a changed `delay_ms` also to the messages that still wait for the former one."""
 
     @property
     def is_valid(self) -> bool:
@@ -59,6 +67,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         return max(
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
             QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,
+            RETROACTIVE_DELAY_LEVEL if self.retroactive_delay else LEVEL_MIN,
             UNUSED_QUEUES_LEVEL if any(each.delete_unused_after_ms for each in compared) else LEVEL_MIN,
         )
 

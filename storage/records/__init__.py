@@ -101,6 +101,7 @@ Timers by kind:
     L INDEX OWNER    delete a batch of idempotency records
     M NUMBER GROUP   update the marks of every group from GROUP on, after a change of the queue's settings
     O NUMBER         recompute the ranks of chunks, after a change of the settings that determine them
+    Z NUMBER ID MS   apply the queue's changed delay to the messages below ID that wait for a delay of MS
     N NAME           release the name of a deleted queue
     P NUMBER         delete a topic's dedup ids whose window has ended
     Q NAME           delete the queue if it is unused

@@ -37,6 +37,7 @@ from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.push.versions import remove_target, renew_target
 from trimaran.storage.rules.redrive import queue_emptied
+from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -112,6 +113,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
     if queue.settings.ageing_ms != settings.ageing_ms:
         start_reranking(work, queue)
+    if operation.retroactive_delay and queue.delayed and queue.settings.delay_ms != settings.delay_ms:
+        schedule_delays(work, queue, queue.next_id, queue.settings.delay_ms)
     activity.stop(work, queue)
     queue.settings = settings
     activity.start(work, queue, is_new=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage import keys
+from trimaran.storage.records import NO_EXTRAS, Queue
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -58,3 +59,38 @@ def mark_all(work: UnitOfWork, number: int, start: str, steps_max: int) -> int:
     for name in names:
         work.group(queue, name).mark()
     return len(names)
+
+
+def schedule_delays(work: UnitOfWork, queue: Queue, end_id: int, former_ms: int) -> None:
+    """Schedule a sweep of the chunks below `end_id` for messages that were delayed by `former_ms`.
+
+    A sweep always applies the queue's current delay, so the sweeps of several changes may run in any order.
+    """
+    work.set_timer(work.now_ms, keys.TIMER_DELAYS, keys.delays_subject(queue.number, end_id, former_ms))
+
+
+def delays_due(work: UnitOfWork, number: int, end_id: int, former_ms: int, steps_max: int) -> int:
+    """Apply the queue's changed delay to up to `steps_max` chunks. Returns the steps done.
+
+    The newest chunk comes first, so the sweep ends where the former delay is over and never visits the older backlog.
+    """
+    queue = work.queue_by_number(number)
+    if queue is None:
+        return 0
+    for step in range(steps_max):
+        found = work.state.floor(keys.chunk_prefix(number), keys.u64(end_id - 1))
+        if found is None:
+            return step
+        end_id = keys.read_u64(found[0][5:])
+        chunk = work.chunk(queue, end_id)
+        sent_ms = chunk.record.sent_ms
+        if sent_ms + former_ms <= work.now_ms:
+            return step
+        if (chunk.record.extras or NO_EXTRAS).expires_ms:
+            continue  # a time to live counts from the former due time, and could end before the new one
+        with chunk:
+            for segment in chunk.segments:
+                if not segment.attempts and segment.due_ms == sent_ms + former_ms:
+                    segment.due_ms = max(sent_ms + queue.settings.delay_ms, work.now_ms)
+    schedule_delays(work, queue, end_id, former_ms)
+    return steps_max

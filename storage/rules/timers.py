@@ -16,7 +16,7 @@ from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.idempotency import keys_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import delete_if_unused, free_name
-from trimaran.storage.rules.reordering import mark_all, ranks_due, rate_due
+from trimaran.storage.rules.reordering import delays_due, mark_all, ranks_due, rate_due
 from trimaran.storage.rules.sessions import outcomes_due, session_due
 from trimaran.storage.rules.topic_dedup import topic_dedups_due
 from trimaran.storage.rules.workflows.cleanup import catalog_due
@@ -102,6 +102,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             return history.due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_RANKS:
             return ranks_due(work, keys.read_u32(subject), steps_max)
+        case keys.TIMER_DELAYS:
+            return delays_due(work, *keys.read_delays_subject(subject), steps_max)
         case keys.TIMER_HISTORY:
             history.delete(work, keys.history_key(*keys.read_chunk_subject(subject)))
         case keys.TIMER_EXPIRY:

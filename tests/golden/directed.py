@@ -108,7 +108,7 @@ def scripts() -> list[Script]:
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
-    cases += (_push_targets, _http_subscriptions)
+    cases += (_push_targets, _http_subscriptions, _changed_delays)
     return [case().script for case in cases]
 
 
@@ -544,6 +544,23 @@ def _http_subscriptions() -> Writer:
     log.do(Transaction([Ack(queue, []), Ack(other, [])]))
     log.do(topics.DeleteSubscription(topic, names[1]))
     log.do(topics.DeleteTopic(topic))
+    log.after(0)
+    return log
+
+
+def _changed_delays() -> Writer:
+    log = Writer("retroactive delays")
+    log.queue("q", fifo=True, delay_ms=MINUTE_MS)
+    log.send("q", group="old")
+    log.do(RaiseLevel(9), session=0)
+    log.after(MINUTE_MS)
+    for delay_ms in (DAY_MS, 0, MINUTE_MS, 1000):
+        for options in ({}, {"ttl_ms": DAY_MS}, {"delay_ms": 5000}):
+            log.send("q", 2, group="g", **options)
+        log.do(queues.PutQueue("q", QueueSettings(fifo=True, delay_ms=delay_ms), retroactive_delay=True))
+        log.after(1000, steps_max=2, times=6)
+    log.do(Receive("q", 10, 0, 1))
+    log.do(queues.PutQueue("q", QueueSettings(fifo=True), retroactive_delay=True), queues.PurgeQueue("q"))
     log.after(0)
     return log
 

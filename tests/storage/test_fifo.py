@@ -6,10 +6,13 @@ import pytest
 
 from tests.storage.test_machine import Shard
 from trimaran.storage.block import encode_block
+from trimaran.storage.levels import RETROACTIVE_DELAY_LEVEL
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
+from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import Backoff, QueueSettings
 
@@ -108,3 +111,36 @@ def test_fifo_group_keeps_its_turn_when_a_message_is_edited(settings: dict[str, 
         send(shard, body)
     shard.do(ChangeMessage("q", 1, properties=b"\x80"))
     assert [shard.receive(1, token=token) for token in (1, 2, 3)] == [["a1"], ["b1"], ["c1"]]
+
+
+def change_delay(shard: Shard, delay_ms: int) -> None:
+    shard.do(RaiseLevel(RETROACTIVE_DELAY_LEVEL))
+    shard.do(PutQueue("q", QueueSettings(fifo=True, delay_ms=delay_ms), retroactive_delay=True))
+
+
+@pytest.mark.parametrize("delays_ms", [[5000], [90_000], [90_000, 5000], [5000, 60_000]])
+def test_fifo_retroactive_delay_counts_from_the_send(delays_ms: list[int]) -> None:
+    shard = fifo(delay_ms=60_000)
+    for number in range(5):
+        send(shard, f"m{number}")
+    shard.after(1000)
+    for delay_ms in delays_ms:
+        change_delay(shard, delay_ms)
+        assert shard.do(RunTimers(2)).steps <= 3
+    shard.after(0)
+    shard.after(delays_ms[-1] - 1001)
+    assert shard.receive() == []
+    shard.after(1)
+    assert shard.receive() == ["m0", "m1", "m2", "m3", "m4"]
+
+
+def test_fifo_retroactive_delay_skips_the_older_backlog() -> None:
+    shard = fifo()
+    for _ in range(50):
+        send(shard, "old")
+    change_delay(shard, 1000)
+    shard.after(1000)
+    send(shard, "new")
+    change_delay(shard, 0)
+    assert shard.do(RunTimers(100)).steps < 10
+    assert "new" in shard.receive(51)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from tests.storage.model.comparison import ModelComparison
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, RETROACTIVE_DELAY_LEVEL
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
@@ -53,6 +53,14 @@ class Lifetimes(ModelComparison):
         if self.model.level >= 8 and chosen.on_expiry == "drop":
             chosen = msgspec.structs.replace(chosen, delete_unused_after_ms=unused_ms)
         self.add(1, PutQueue("a", chosen))
+
+    @rule(delays_ms=st.lists(st.sampled_from([0, 20_000, 100_000]), min_size=1, max_size=3), ttl_ms=TTLS)
+    def change_delay_retroactively(self, delays_ms, ttl_ms):
+        if self.model.level >= RETROACTIVE_DELAY_LEVEL and "a" in self.model.queues:
+            for delay_ms in delays_ms:
+                self.send(2, -1, ttl_ms, 0)
+                changed = msgspec.structs.replace(self.model.queues["a"].settings, delay_ms=delay_ms)
+                self.add(1, PutQueue("a", changed, retroactive_delay=True))
 
     @rule(paused=st.booleans())
     def pause_or_resume(self, paused):

@@ -26,6 +26,7 @@ from trimaran.api.aws.sqs.queue_attributes import (
     with_attributes,
     with_tags,
 )
+from trimaran.storage.levels import RETROACTIVE_DELAY_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -114,7 +115,8 @@ async def _update_settings(call: Call, name: str, update: Callable[[QueueSetting
     for left in reversed(range(_UPDATE_ATTEMPTS)):
         found = await _get(call, name)
         settings = await update(found.settings)
-        reply = await call.submit(PutQueue(name, settings, instead_of=found.settings))
+        retroactive = settings.fifo and call.shared.level >= RETROACTIVE_DELAY_LEVEL
+        reply = await call.submit(PutQueue(name, settings, instead_of=found.settings, retroactive_delay=retroactive))
         if not isinstance(reply.outcome, Refused):
             return
         if reply.outcome.code != refusals.SETTINGS_CHANGED or not left:

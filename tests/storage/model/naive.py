@@ -274,6 +274,9 @@ class Naive:
         if is_new and sources is not None and operation.queue not in sources:
             return Refused(refusals.DEAD_LETTER_DENIED)
         if queue is not None:
+            is_waiting = any(message.state == "delayed" for message in queue.messages)
+            if operation.retroactive_delay and is_waiting and queue.settings.delay_ms != settings.delay_ms:
+                queue.former_delays.append((queue.next_id, queue.settings.delay_ms))
             is_filed_otherwise = queue.settings.ageing_ms != settings.ageing_ms
             queue.settings, queue.changed_ms = settings, self.now_ms
             queue.activity.start(queue, self.now_ms, is_new=False)
@@ -525,6 +528,8 @@ class Naive:
     def all_that_is_due(self) -> None:
         """Apply the effects of all due timers."""
         now_ms = self.now_ms
+        for queue in self.queues.values():
+            self.apply_changed_delay(queue)
         for queue, message in self.everything():
             if message.due_ms > 0 and message.due_ms <= now_ms:
                 queue.activity.use(now_ms)
@@ -555,6 +560,14 @@ class Naive:
                 session.grace_until_ms = now_ms + (limits.SESSION_GRACE_MS if self.level >= 9 else 0)
             if session.grace_until_ms is not None and session.grace_until_ms <= now_ms:
                 del self.sessions[number]
+
+    def apply_changed_delay(self, queue: Queue) -> None:
+        for end_id, former_ms in queue.former_delays:
+            for message in queue.messages:
+                waits = not message.attempts and message.due_ms == message.sent_ms + former_ms > self.now_ms
+                if waits and message.message_id < end_id and not message.expires_ms:
+                    message.due_ms = max(message.sent_ms + queue.settings.delay_ms, self.now_ms)
+        queue.former_delays.clear()
 
     def everything(self) -> Iterator[tuple[Queue, Message]]:
         for queue in list(self.queues.values()):

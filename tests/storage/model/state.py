@@ -129,6 +129,8 @@ class Queue:
     activity: Activity = field(default_factory=Activity)
     forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
     """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
+    former_delays: list[tuple[int, int]] = field(default_factory=list)
+    """Retroactive changes of the delay that timers have yet to apply: the next id then, and the former delay."""
     lent_window_ms: int = 0
     """The deduplication window of the fifo topic that is currently publishing. Used only at level 7."""
 
