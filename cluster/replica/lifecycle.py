@@ -218,7 +218,12 @@ class Lifecycle:
         record = self._record
         if record is None:
             self.counters.damages += 1
-            _log.critical("the store is damaged", cause=cause, remedy="it will be repaired from the other nodes")
+            remedy = (
+                "there is no other voter to repair it from: check the disk, and restore a backup if messages are lost"
+                if self._is_alone
+                else "it will be repaired from the other nodes"
+            )
+            _log.critical("the store is damaged", cause=cause, remedy=remedy)
         elif not record.entries or (entries and entries <= record.entries):
             return record
         elif entries:

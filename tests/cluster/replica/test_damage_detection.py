@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.damage import (
@@ -143,8 +144,11 @@ def alone(directory: Path) -> DiskCluster:
 def test_damaged_single_replica_reports_it_and_keeps_serving(tmp_path: Path) -> None:
     cluster = alone(tmp_path)
     flip(cluster.path("a"))
-    cluster.scrub_now()
-    cluster.run(5.0)
+    with capture_logs() as logs:
+        cluster.scrub_now()
+        cluster.run(5.0)
+    (remedy,) = (each["remedy"] for each in logs if each["event"] == "the store is damaged")
+    assert remedy.startswith("there is no other voter to repair it from")
     report = cluster.replicas["a"].report()
     assert (report.trouble, report.scrub.damages, report.scrub.damaged_messages) == (None, 1, 1)
     received = cluster.do(Receive("q", 100, 60_000, 77))
