@@ -60,6 +60,8 @@ _MOVED: Reply[Any] = Reply(Refused(MOVED), NO_BLOCK)
 class ShardRouter:
     """Connects one gateway to all shards."""
 
+    certificates: Sequence[WatchedCertificates] = ()
+    """The certificates that this node uses."""
     _has_read_map = False
     """Whether this gateway has once had a current map, while its node's replica of shard 0 was ready."""
 
@@ -75,7 +77,8 @@ class ShardRouter:
         self.shard_0 = self._connect_shard_0()
         """The client for shard 0, and for the control requests that concern the whole cluster."""
         self.announcer = self.shard_0.announcer
-        self._diagnosis = Diagnosis(self, [*([tls] if tls is not None else []), *certificates])
+        self.certificates = [*([tls] if tls is not None else []), *certificates]
+        self._diagnosis = Diagnosis(self, self.certificates)
         self.layout = Layout()
         """The latest known map, with the addresses of the nodes."""
         self.routes = Routes(())
@@ -273,6 +276,11 @@ class ShardRouter:
         return self.data_shards[shard].submit(operation, block, timeout_ms=timeout_ms)
 
     async def _refuse_different_shards(self, names: Sequence[str], timeout_ms: int) -> Reply[Any]:
+        refusal = await self.check_shards(names, timeout_ms)
+        return _MOVED if refusal is None else Reply(refusal, NO_BLOCK)
+
+    async def check_shards(self, names: Sequence[str], timeout_ms: int) -> Refused | None:
+        """Return a refusal unless the latest map has all `names` in one shard. Raises `ClusterError`."""
         try:
             await self.read_map(timeout_ms=timeout_ms)  # an assignment may have brought the names together
         except ClusterError as error:
@@ -280,9 +288,9 @@ class ShardRouter:
         shard_of = self.routes.shard_of
         other = next((name for name in names if shard_of(name) != shard_of(names[0])), None)
         if other is None:
-            return _MOVED
+            return None
         detail = f"{names[0]} is in shard {shard_of(names[0])}, and {other} is in shard {shard_of(other)}"
-        return Reply(Refused(DIFFERENT_SHARDS, detail=detail, queue=other), NO_BLOCK)
+        return Refused(DIFFERENT_SHARDS, detail=detail, queue=other)
 
     async def _submit_unnamed(self, operation: Operation, block: bytes, timeout_ms: int) -> Reply[Any]:
         """Submit an operation to shard 0, and pass its effect on to the data shards if they need it."""

@@ -86,7 +86,16 @@ async def dial(connection: Connection, address: str, name: str, tls: Tls | None)
         await _connect(connection, last, port, name, tls)
     except (OSError, UnicodeError) as error:
         connection.close()
-        raise ConnectionError(connection.cause or describe_error(error)) from error
+        raise ConnectionError(connection.cause or _describe_dial_error(error)) from error
+
+
+def _describe_dial_error(error: OSError | UnicodeError) -> str:
+    """Name the cause in words. The event loop's own text has only an error number and the address."""
+    if isinstance(error, socket.gaierror) and error.strerror:
+        return f"its name cannot be resolved: {error.strerror}"
+    if isinstance(error, OSError) and error.errno and not isinstance(error, ssl.SSLError):
+        return os.strerror(error.errno).lower()
+    return describe_error(error)
 
 
 async def _resolve(host: str, port: int) -> list[str]:

@@ -444,3 +444,10 @@ def test_connection_is_receiving_only_in_the_middle_of_a_frame() -> None:
         connection.data_received(piece)
         states.append(connection.is_receiving)
     assert states == [True, True, False, False]
+
+
+async def test_refused_dial_is_described_without_an_error_number() -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with pytest.raises(ConnectionError, match=r"^connection refused$"):
+            await dial(Connection(lambda *_: None, lambda _: None), f"127.0.0.1:{unused.getsockname()[1]}", "n2", None)
