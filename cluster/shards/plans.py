@@ -21,7 +21,7 @@ from trimaran.cluster.shards.families import Family, measure_families
 from trimaran.cluster.shards.requests import TIMEOUT_MS, Names, ask, put_map, read_names
 from trimaran.storage.operations.quotas import ListQuotas
 from trimaran.storage.placement import Routes
-from trimaran.storage.records.shards import ShardMap, Task
+from trimaran.storage.records.shards import ShardMap, Step, Task
 from trimaran.storage.roles import matcher, matches
 from trimaran.storage.work.usage import is_for_key
 
@@ -267,8 +267,7 @@ async def _idle_map(router: ShardRouter) -> ShardMap:
 async def start_plan(router: ShardRouter, version: int, planned: Sequence[Task], drained: Sequence[str]) -> None:
     """Hand a plan to the controller. Repeating the call is harmless. Raises `ChangeError` and `ClusterError`."""
     current = await router.read_map(timeout_ms=TIMEOUT_MS)
-    remaining = [*([current.change.task] if current.change is not None else []), *current.planned]
-    if current.version > version and remaining and list(planned[-len(remaining) :]) == remaining:
+    if current.version > version and _is_running(current, planned):
         return
     shard_map = await _idle_map(router)
     if shard_map.version == version:
@@ -280,9 +279,25 @@ async def start_plan(router: ShardRouter, version: int, planned: Sequence[Task],
     raise ChangeError("busy", "The shards have changed since this plan was made", "Make a new plan.")
 
 
-async def cancel_plan(router: ShardRouter) -> None:
-    """Drop the planned tasks, and undo the current one unless it has been decided. Raises `ClusterError`."""
+def _is_running(shard_map: ShardMap, planned: Sequence[Task]) -> bool:
+    """Whether the map's remaining tasks are the last of `planned`, and the earlier ones have placed their names."""
+    remaining = [*([shard_map.change.task] if shard_map.change is not None else []), *shard_map.planned]
+    if not remaining or list(planned[-len(remaining) :]) != remaining:
+        return False
+    done = [task for task in planned[: -len(remaining)] if task.kind != "move"]
+    return all(Step(task.shard, task.patterns, task.target) in shard_map.steps for task in done)
+
+
+async def cancel_plan(router: ShardRouter, version: int | None = None) -> None:
+    """Drop the planned tasks, and undo the current one unless it has been decided. Raises `ClusterError`.
+
+    With a `version`, raises `ChangeError` if the map has another.
+    """
     shard_map = await router.read_map(timeout_ms=TIMEOUT_MS)
-    while shard_map.planned or (shard_map.change is not None and shard_map.change.phase == "copying"):
-        await put_map(router, tasks.cancelled(shard_map, CANCELLED))
+    while version in (None, shard_map.version):
+        is_cancellable = shard_map.planned or (shard_map.change is not None and shard_map.change.phase == "copying")
+        if not is_cancellable or await put_map(router, tasks.cancelled(shard_map, CANCELLED)):
+            return
         shard_map = router.shard_map
+    detail = f"Nothing was cancelled, because the shard map has version {shard_map.version}, not {version}"
+    raise ChangeError("busy", detail, "See the current state with: trimaran shards cancel --dry-run.")

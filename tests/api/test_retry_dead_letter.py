@@ -124,7 +124,10 @@ async def test_cli_reason_is_exact_and_suggests_the_prefix_flag(node, capsys):
     assert "nothing would move" in exact
     assert "use --reason-prefix" in exact
     prefix = await cli(node, capsys, "redrive", "start", "dead", "--reason-prefix", "GatewayTimeout", "--dry-run")
-    assert prefix == "3 would move to q\n"
+    assert prefix.splitlines() == [
+        "3 would move to q",
+        "To leave out dead letters with later ids, replace --dry-run with --last-id 3",
+    ]
 
 
 async def test_cli_reasons_points_to_the_dead_letter_queue_and_to_other_messages(node, capsys):

@@ -36,7 +36,8 @@ async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
         code, output, _ = await shell("reasons", "dead")
         assert code == 0
         assert output.index("no wind") < output.index("no fuel")
-        assert await shell("start", "dead", "--of", "cars", "--dry-run") == (0, "1 would move to cars\n", "")
+        hint = "To leave out dead letters with later ids, replace --dry-run with --last-id 3\n"
+        assert await shell("start", "dead", "--of", "cars", "--dry-run") == (0, "1 would move to cars\n", hint)
         assert await shell("start", "dead", "--reason", "no hope", "--dry-run") == (0, "nothing would move\n", "")
         code, output, _ = await shell("start", "dead", "--reason", "no wind", "--per-second", "10", "--json")
         started = json.loads(output)
@@ -79,3 +80,17 @@ async def test_redrive_that_was_stopped_fails_with_the_reason(
 def test_redrive_reports_usage_errors(tokens: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["redrive", *tokens]) == 2
     assert said in capsys.readouterr().err
+
+
+async def test_redrive_with_the_last_id_of_its_dry_run_leaves_later_dead_letters(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with gateway() as node:
+        await fail(node, "a", "b")
+        shell = Shell(node, monkeypatch, capsys)
+        preview = json.loads((await shell("start", "dead", "--dry-run", "--json"))[1])
+        await fail(node, "c", queue="cars")
+        await shell("start", "dead", "--last-id", str(preview["last_id"]))
+        node.client.lead()
+        assert "done, 2 moved" in (await shell("show", "dead", "1"))[1]
+        assert (await shell("start", "dead", "--dry-run"))[1] == "1 would move to cars\n"

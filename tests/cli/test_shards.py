@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.shards.bodies import MOVE, SPLIT, change, current, load, plan, replica, shard, sharded, unsharded
-from trimaran.api.admin.shards.formats import GoalIn, ShardTasksIn
+from trimaran.api.admin.shards.formats import FamilyOut, GoalIn, ShardTasksIn
 from trimaran.cli import cluster
 from trimaran.cli.main import run
 from trimaran.cli.shards import change as changing
@@ -17,6 +17,8 @@ from trimaran.cli.terminal import polling
 from trimaran.cli.terminal.client import Refused, Unavailable
 from trimaran.cli.terminal.output import CommandError
 from trimaran.cluster.raft.membership import VOTERS_MAX
+from trimaran.cluster.shards.families import Family
+from trimaran.storage.subscription_queues import subscription_queue
 
 PLAN, START, WATCH, CANCEL = "POST /v1/shards/plan", *(f"{each} /v1/shards/change" for each in ("PUT", "GET", "DELETE"))
 SHARDS, CLUSTER = "GET /v1/shards", "GET /v1/cluster"
@@ -327,3 +329,61 @@ def test_local_creates_only_the_missing_shards(node):
     node.answers[WATCH] = [change(), change(failure="No port.")]
     with pytest.raises(CommandError, match="No port"):
         local.create_shards("", 4, lambda: False)
+
+
+def test_families_name_the_topic_for_the_queue_of_a_subscription():
+    family = FamilyOut.of(Family(1, ("dead", "news", subscription_queue("news", "0" * 36)), 2, 1, stored_bytes=7))
+    assert (family.names, family.load.stored_bytes) == (["dead", "news"], 7)
+
+
+def test_add_repeats_an_unchanged_state_only_as_a_reminder(node):
+    states = [*[members(3, reachable=False)] * 40, members(3, copy_percent=5), members(4)]
+    node.answers = {"PUT /v1/cluster/members/n4": [{}], CLUSTER: states}
+    lines = [line.partition(":")[0] for line in node.run("cluster add n4 a:1")[2].splitlines()]
+    assert lines == ["n4 is not reachable", "n4 is not reachable", "n4 is catching up"]
+
+
+@pytest.fixture
+def saved(node, tmp_path):
+    """The file of a saved plan. The cluster would now plan another split."""
+    file = tmp_path / "plan.json"
+    node.answers = {PLAN: [plan(SPLIT, MOVE, drained=["n4"])], CLUSTER: [members(3)]}
+    code, _, err = node.run(f"shards balance --yes --save-plan {file}")
+    assert (code, f"trimaran shards apply {file}" in err) == (0, True)
+    node.carries_out(plan(SPLIT | {"patterns": ["mail*"]}), change() | {"version": 5})
+    return file
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_saved_plan_runs_exactly_and_only_after_confirmation(node, saved, encoding):
+    saved.write_text(saved.read_text(), encoding, newline="\r\n")
+    assert [node.run(f"shards apply {saved} {flag}")[0] for flag in ("--dry-run", "", "--yes")] == [0, 2, 0]
+    assert node.sent(START) == [{"version": 5, "tasks": [SPLIT, MOVE], "drained": ["n4"]}]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "code", "cause"),
+    [
+        ('"version": 5', '"version": 4', 1, "is outdated"),
+        ('"cluster": "c"', '"cluster": "staging"', 1, "for cluster staging, not for c"),
+        ('"split"', '"join"', 2, "$.plan.steps[0].task.kind"),
+        ("}", "", 2, "is not a saved plan"),
+    ],
+)
+def test_saved_plan_is_refused_if_it_is_outdated_foreign_or_malformed(node, saved, old, new, code, cause):
+    saved.write_text(saved.read_text().replace(old, new))
+    found, _, err = node.run(f"shards apply {saved} --yes")
+    assert (found, cause in err, node.sent(START)) == (code, True, [])
+
+
+def test_saved_plan_needs_a_writable_file(node, saved):
+    code, _, err = node.run(f"cluster drain n4 --save-plan {saved.parent}")
+    assert (code, "cannot be written" in err, node.sent(START)) == (2, True, [])
+
+
+def test_cancel_with_the_version_of_its_dry_run_spares_a_later_change(node):
+    busy = change(current(SPLIT))
+    node.answers = {WATCH: [busy, busy | {"version": 7}, busy], CANCEL: [change()]}
+    line = node.run("shards cancel --dry-run")[1].rpartition("trimaran ")[2]
+    assert (node.run(line)[0], node.sent(CANCEL)) == (1, [])
+    assert (node.run(f"{line} --no-wait")[0], len(node.sent(CANCEL))) == (0, 1)

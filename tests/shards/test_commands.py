@@ -61,7 +61,9 @@ async def test_local_cluster_is_sharded_split_further_and_restarted(tmp_path) ->
         assert (splitting.returncode, b"waiting for the cluster" in progress) == (0, True), progress
         await operator.patterns()
 
-        await operator.run("shards assign mail* --to 3")
+        await operator.run(f"shards assign mail* --to 3 --save-plan {tmp_path}/plan.json")
+        await operator.run(f"shards apply {tmp_path}/plan.json")
+        assert "is outdated" in await operator.run(f"shards apply {tmp_path}/plan.json", 1)
         for repeated in ("shards split shop-* --yes", "shards assign mail* --to 3"):
             assert "Nothing to do" in await operator.run(repeated)
         assert "There is no shard 9" in await operator.run("shards assign post* --to 9", 1)

@@ -25,7 +25,7 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     print_table,
 )
-from trimaran.cli.terminal.polling import Poller
+from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
 from trimaran.cli.upgrade import may_stop, upgrade
 
@@ -197,7 +197,7 @@ def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:
     """Add a node, and return the cluster's status once it has joined."""
     client.request("PUT", _path(name), {"address": address})
     remedy = f"{name} finishes joining automatically once it has caught up."
-    poller, needed_index = Poller(client, remedy, timeout_s, outage_s=inf), 0
+    poller, needed_index, shown = Poller(client, remedy, timeout_s, outage_s=inf), 0, ""
     responses = poller.responses("GET", "/v1/cluster", returns=Status)
     while True:
         response = next(responses)
@@ -210,7 +210,8 @@ def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:
         state = "is not seen by every node yet" if node is None else _state(response, node)
         if poller.is_late:
             raise Unavailable(f"{name} {state}. It finishes joining automatically once it has caught up")
-        poller.report(f"{name} {state}")
+        if poller.report(f"{name} {state}", after_s=REMINDER_S if state == shown else PROGRESS_S):
+            shown = state
 
 
 def _is_permanent_learner(response: Status, node: NodeStatus, needed_index: int) -> bool:

@@ -92,6 +92,10 @@ def start(
     ] = None,
     per_second: PerSecond = None,
     dry_run: Annotated[bool, Parameter(help="Show what would be moved, and move nothing.")] = False,
+    last_id: Annotated[
+        int | None,
+        Parameter(validator=validators.Number(gte=0), help="The highest id to move, as named by --dry-run."),
+    ] = None,
     wait: Wait = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
@@ -109,9 +113,14 @@ def start(
     """
     if reason is not None and reason_prefix is not None:
         raise UsageError("give either --reason or --reason-prefix, not both")
+    if dry_run and last_id is not None:
+        raise UsageError(
+            "--last-id runs a redrive that was previewed: omit --dry-run, or omit --last-id to preview again"
+        )
     pattern = {"prefix": reason_prefix} if reason_prefix else reason
     params: dict[str, Any] = {"filter": _filter(filter_, pattern, source)} if filter_ or pattern or source else {}
     params |= {"to": to} if to is not None else {}
+    params |= {"last_id": last_id} if last_id is not None else {}
     params |= _rate(per_second)
     client = Client(url)
     if reason:
@@ -253,7 +262,7 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
             break
         print_stderr(f"scanned up to message {after:,}")
     if json:
-        print_json({"destinations": destinations, "held": held})
+        print_json({"destinations": destinations, "held": held, "last_id": after})
         return Exit.DONE
     for name, count in sorted(destinations.items()):
         print_line(f"{count:,} would move to {printable(name)}")
@@ -261,6 +270,8 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
         print_line("nothing would move")
     if held:
         print_line(f"{held:,} are leased, and would stay")
+    if destinations:
+        print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {after}")
     return Exit.DONE
 
 

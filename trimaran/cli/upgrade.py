@@ -25,7 +25,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.polling import Poller
+from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 
@@ -99,6 +99,7 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
+    shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
         reasons = ["the shards are being changed"] if cluster.get("shards_changing") else []
         for shard in replicas_by_shard(cluster):
@@ -106,7 +107,8 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
             reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
         if poller.is_late or not reasons:
             break
-        poller.report(f"waiting: {'; '.join(reasons)}")
+        if poller.report(f"waiting: {'; '.join(reasons)}", after_s=REMINDER_S if reasons == shown else PROGRESS_S):
+            shown = reasons
     return reasons
 
 

@@ -14,6 +14,7 @@ from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.cluster.shards.families import Family
 from trimaran.cluster.shards.plans import Effect
 from trimaran.storage.records.shards import Task
+from trimaran.storage.subscription_queues import matched_name
 
 SAMPLE_MS_MAX = 8000
 """Longest measurement of rates. It stays below the timeouts that clients and proxies commonly have."""
@@ -98,6 +99,11 @@ class FamilyOut(msgspec.Struct):
     shard: int
     names: list[str]
     load: Load
+
+    @classmethod
+    def of(cls, family: Family) -> FamilyOut:
+        """Convert a family for a response. A subscription's queue counts under its topic's name, as in patterns."""
+        return cls(family.shard, sorted(set(map(matched_name, family.names))), Load.of([family]))
 
 
 class FamiliesOut(msgspec.Struct):

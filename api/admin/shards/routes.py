@@ -13,7 +13,6 @@ from trimaran.api.admin.shards.formats import (
     FamiliesOut,
     FamilyOut,
     GoalIn,
-    Load,
     PlannedTask,
     PlanOut,
     ShardChangeOut,
@@ -47,6 +46,7 @@ CHANGE_REFUSALS: dict[Code, tuple[str, str]] = {
     "node_unavailable": ("node-unavailable", "A node is unavailable"),
 }
 AUDITED_TASKS_MAX = 20
+VERSION_MAX = 2**53 - 1
 
 
 @contextmanager
@@ -58,8 +58,12 @@ def _changing(request: web.Request) -> Iterator[ShardRouter]:
     try:
         yield router
     except ChangeError as error:
-        kind, title = CHANGE_REFUSALS[error.code]
-        raise Problem(409, kind, title, f"{error.detail}.", remedy=error.remedy) from None
+        raise _problem(error) from None
+
+
+def _problem(error: ChangeError) -> Problem:
+    kind, title = CHANGE_REFUSALS[error.code]
+    return Problem(409, kind, title, f"{error.detail}.", remedy=error.remedy)
 
 
 async def get_shards(request: web.Request) -> web.Response:
@@ -74,9 +78,7 @@ async def get_families(request: web.Request) -> web.Response:
     with _changing(request) as router:
         families = await measure_families(router, sample_ms / 1000)
     families.sort(key=lambda family: (-family.messages_per_s, -family.stored_bytes))
-    return respond(
-        request, FamiliesOut([FamilyOut(each.shard, list(each.names), Load.of([each])) for each in families])
-    )
+    return respond(request, FamiliesOut(list(map(FamilyOut.of, families))))
 
 
 async def plan_shard_change(request: web.Request) -> web.Response:
@@ -111,7 +113,11 @@ async def get_shard_change(request: web.Request) -> web.Response:
 async def cancel_shard_change(request: web.Request) -> web.Response:
     """Drop the rest of the plan, and undo the current task unless it has taken effect."""
     router = router_of(request)
-    await cancel_plan(router)
+    version = integer(request, "version", 0, 0, VERSION_MAX) if "version" in request.query else None
+    try:
+        await cancel_plan(router, version)
+    except ChangeError as error:
+        raise _problem(error) from None
     return respond(request, describe_change(router))
 
 
@@ -120,6 +126,11 @@ _SAMPLE = in_query(
     {"type": "integer", "minimum": 0, "maximum": SAMPLE_MS_MAX, "default": 0},
     "How long to measure rates. With 0, the response is immediate and has none.",
 )
+_VERSION = in_query(
+    "version",
+    {"type": "integer", "minimum": 0, "maximum": VERSION_MAX},
+    "Cancel only if the shard map still has this version.",
+)
 _CHANGE = "/v1/shards/change"
 ROUTES = (
     Route("GET", "/v1/shards", get_shards, Right.ADMINISTER, None, {200: ShardsOut}, [_SAMPLE]),
@@ -127,5 +138,5 @@ ROUTES = (
     Route("POST", "/v1/shards/plan", plan_shard_change, Right.ADMINISTER, GoalIn, {200: PlanOut}),
     Route("GET", _CHANGE, get_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}),
     Route("PUT", _CHANGE, start_shard_change, Right.ADMINISTER, ShardTasksIn, {200: ShardChangeOut}),
-    Route("DELETE", _CHANGE, cancel_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}),
+    Route("DELETE", _CHANGE, cancel_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}, [_VERSION]),
 )

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 from cyclopts import Parameter
 
 from trimaran.api.responses import PlanOut, ShardChangeOut, ShardsOut
 from trimaran.cli.shards.display import plan_lines
+from trimaran.cli.shards.plan_file import save_plan
 from trimaran.cli.shards.progress import CONTINUES, follow, start
 from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
     CommandError,
@@ -36,14 +39,24 @@ NoWait = Annotated[bool, Parameter(help="Return once the change has started.")]
 
 @Parameter(name="*")
 @dataclass(frozen=True, kw_only=True)
-class ChangeOptions:
-    """The flags of every command that plans a change."""
+class RunOptions:
+    """The flags of every command that runs a plan."""
 
     dry_run: DryRun = False
     yes: Yes = False
     no_wait: NoWait = False
     url: Url = DEFAULT_URL
     json: Json = False
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, kw_only=True)
+class ChangeOptions(RunOptions):
+    """The flags of every command that plans a change."""
+
+    save_plan: Annotated[
+        UserPath | None, Parameter(help="Write the plan to this file for trimaran shards apply, and change nothing.")
+    ] = None
 
 
 DEFAULT_OPTIONS = ChangeOptions()
@@ -53,6 +66,20 @@ def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do
     """Plan `goal`, which is a body for POST /v1/shards/plan, and carry it out. Raises `CommandError`."""
     client = Client(options.url)
     plan = client.request("POST", PLAN_PATH, goal, returns=PlanOut)
+    hint = "The next run plans again, and may differ. To run exactly a previewed plan, use --save-plan FILE."
+    if (file := options.save_plan) is not None:
+        save_plan(client, plan, file)
+        options = replace(options, dry_run=True)
+        hint = f"Run exactly this plan with: trimaran shards apply {shlex.quote(str(file))}"
+    code = run_plan(client, plan, options, nothing_to_do=nothing_to_do, done=done)
+    if options.dry_run and plan["steps"]:
+        sys.stdout.flush()
+        print_stderr(printable(hint))
+    return code
+
+
+def run_plan(client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_do: str, done: str = DONE) -> int:
+    """Show a plan, and carry it out unless this is a dry run. Raises `CommandError`."""
     # With --json, standard output holds one document, but the operator must still see what they confirm.
     say = print_stderr if options.json else print_line
     if not plan["steps"]:
@@ -75,7 +102,7 @@ def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do
     return Exit.DONE
 
 
-def _carry_out(client: Client, plan: PlanOut, options: ChangeOptions) -> ShardChangeOut | None:
+def _carry_out(client: Client, plan: PlanOut, options: RunOptions) -> ShardChangeOut | None:
     sys.stdout.flush()  # in a pipe, the plan would otherwise appear after its progress
     if any(step["task"]["kind"] == "split" for step in plan["steps"]):
         confirm("A split cannot be undone.", yes=options.yes)

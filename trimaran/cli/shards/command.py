@@ -14,15 +14,20 @@ from trimaran.cli.shards.change import (
     ChangeOptions,
     DryRun,
     NoWait,
+    RunOptions,
     change_shards,
     explaining_interrupt,
     raise_if_failed,
+    run_plan,
 )
 from trimaran.cli.shards.display import print_families, print_shards, shard_problems
+from trimaran.cli.shards.plan_file import load_plan
 from trimaran.cli.shards.progress import CHANGE_PATH, follow, is_busy
 from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
+    CommandError,
     Exit,
     Json,
     Url,
@@ -116,12 +121,32 @@ def balance(
     Run it after adding nodes. It enables shards if necessary, and asks before a split, which cannot be undone.
 
     ```
-    trimaran shards balance --dry-run
+    trimaran shards balance --save-plan plan.json
     trimaran shards balance --shards 4 --yes
     ```
     """
     goal = {"kind": "balance", "shards": 0 if shards is None else _shard("--shards", shards)}
     return change_shards(goal, options, nothing_to_do="no split or move would spread the load better")
+
+
+@shards.command
+def apply(
+    file: Annotated[UserPath, Parameter(help="A file that --save-plan has written.")],
+    /,
+    *,
+    options: RunOptions = DEFAULT_OPTIONS,
+) -> int:
+    """Run exactly the steps of a saved plan, whatever the load is now.
+
+    ```
+    trimaran shards balance --save-plan plan.json
+    trimaran shards apply plan.json
+    ```
+
+    Exit code 1: the plan is for another cluster, the shards have changed since, or a step is no longer possible.
+    """
+    client = Client(options.url)
+    return run_plan(client, load_plan(client, file), options, nothing_to_do="the plan has no steps")
 
 
 @shards.command
@@ -218,7 +243,16 @@ def drain(
 
 
 @shards.command
-def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def cancel(
+    *,
+    dry_run: DryRun = False,
+    if_version: Annotated[
+        int | None, Parameter(help="Cancel only if the shard map still has the version that --dry-run named.")
+    ] = None,
+    no_wait: NoWait = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
     """Drop the rest of the plan, and undo the current step unless it has taken effect. Completed steps stay.
 
     ```
@@ -227,6 +261,11 @@ def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAU
     """
     client, say = Client(url), print_stderr if json else print_line
     change = client.request("GET", CHANGE_PATH, returns=ShardChangeOut)
+    if if_version not in (None, change["version"]):
+        raise CommandError(
+            "nothing was cancelled: the shards have changed since that dry run\n"
+            "See the current state with: trimaran shards cancel --dry-run."
+        )
     if not is_busy(change):
         say("Nothing to do: no change is in progress.")
     else:
@@ -237,8 +276,9 @@ def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAU
             say(printable(f"Drop: {describe_task(task)}"))
         if dry_run:
             say("This was a dry run: nothing was changed.")
+            say(f"Cancel exactly these steps with: trimaran shards cancel --if-version {change['version']}")
         else:
-            change = _cancel(client, no_wait=no_wait)
+            change = _cancel(client, if_version, no_wait=no_wait)
             state = "The cluster is cleaning up" if is_busy(change) else "No change is in progress any more"
             say(f"{state}. Steps that have taken effect stay. See them with: trimaran shards")
     if json:
@@ -246,8 +286,9 @@ def cancel(*, dry_run: DryRun = False, no_wait: NoWait = False, url: Url = DEFAU
     return Exit.DONE
 
 
-def _cancel(client: Client, *, no_wait: bool) -> ShardChangeOut:
-    change = client.request("DELETE", CHANGE_PATH, returns=ShardChangeOut)
+def _cancel(client: Client, version: int | None, *, no_wait: bool) -> ShardChangeOut:
+    path = CHANGE_PATH if version is None else f"{CHANGE_PATH}?version={version}"
+    change = client.request("DELETE", path, returns=ShardChangeOut)
     if no_wait:
         return change
     with explaining_interrupt("The cluster continues to clean up."):
