@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from trimaran.api.monitoring.grafana import Dashboard, Panel
 
-JOB = 'job="$job"'
+JOB = 'job="$job",namespace="$namespace"'
+"""Selects one cluster. Outside Kubernetes, the namespace is empty, which matches series without that label."""
 QUEUE = f'{JOB},queue="$queue"'
 SHARD_0 = f'{JOB},shard=~"|0"'
 READY = f'{JOB},state="ready"'
@@ -103,7 +104,10 @@ def _by_process(title: str, description: str, unit: str, query: str) -> Panel:
     return Panel(title, description, unit, {"{{instance}} {{process}}": query})
 
 
-_CLUSTER = {"job": "trimaran_info"}
+_CLUSTER = {"job": "trimaran_info", "namespace": 'trimaran_info{job="$job"}'}
+_TARGETS = f"count(up{{{JOB}}})"
+_MEMBERS = f"max(count by (instance) ({_series('peer_connected', SHARD_0)})) + 1"
+"""The number of nodes, including pending pods, which are no targets."""
 _FREE_SPACE = _by_node(
     "Free space",
     "Sends are refused when a majority of the nodes is down to its reserve.",
@@ -129,7 +133,7 @@ OVERVIEW = Dashboard(
                 "Nodes down",
                 "Nodes that are unreachable or not ready.",
                 "short",
-                {"": f"count(up{{{JOB}}}) - (sum({_series('ready')}) or vector(0))"},
+                {"": f"({_MEMBERS} > {_TARGETS} or {_TARGETS}) - (sum({_series('ready')}) or vector(0))"},
                 "stat",
                 warn_from=1,
             ),

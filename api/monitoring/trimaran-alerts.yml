@@ -2,13 +2,20 @@
 # `trimaran dashboards export --job`. The current leader exports the queue metrics, so `max by (queue)` keeps one
 # series per queue across leader changes. Each `runbook` annotation names a section of Trimaran's documentation.
 # Once shards are enabled, the metrics of replicas have the label `shard`. `shard=~"|0"` selects shard 0 in either case.
+# A cluster is identified by `job` and, if the targets have that label, by `namespace`.
+# A pod without an address is no target and has no `up`, so some rules also count the peers that the other nodes report.
 groups:
 - name: trimaran
   rules:
 
   # --- outages ---
   - alert: TrimaranNoLeader
-    expr: max by (job) (trimaran_leader{shard=~"|0"}) == 0 or absent(trimaran_leader{job="trimaran"})
+    # `absent` cannot notice one namespace among several. One that has lost all its targets is remembered for an hour.
+    expr: >
+      max by (job, namespace) (trimaran_leader{shard=~"|0"}) == 0
+      or (group by (job, namespace) (max_over_time(up{job="trimaran",namespace!=""}[1h]))
+      unless on (job, namespace) trimaran_leader)
+      or on (job) absent(trimaran_leader{job="trimaran"})
     for: 30s
     labels: {severity: critical}
     annotations:
@@ -16,7 +23,7 @@ groups:
       action: "Check that a majority of the nodes is running and connected: trimaran cluster"
       runbook: "docs/operate/runbooks.md#trimarannoleader"
   - alert: TrimaranShardUnavailable
-    expr: max by (job, shard) (trimaran_has_leader{shard!~"|0"}) == 0
+    expr: max by (job, namespace, shard) (trimaran_has_leader{shard!~"|0"}) == 0
     for: 30s
     labels: {severity: critical}
     annotations:
@@ -24,7 +31,7 @@ groups:
       action: "trimaran doctor names the replicas that cannot be reached. Start their nodes"
       runbook: "docs/operate/runbooks.md#trimaranshardunavailable"
   - alert: TrimaranPublishingRefused
-    expr: sum by (job) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
+    expr: sum by (job, namespace) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
     labels: {severity: critical}
     annotations:
       summary: "Sends are refused because the nodes' disks are full"
@@ -33,8 +40,8 @@ groups:
   - alert: TrimaranErrors
     # Status 507 is left out: TrimaranQueueFull and TrimaranPublishingRefused cover it.
     expr: >
-      sum by (job) (rate(trimaran_http_requests_total{status=~"500|503"}[5m]))
-      / sum by (job) (rate(trimaran_http_requests_total[5m])) > 0.01
+      sum by (job, namespace) (rate(trimaran_http_requests_total{status=~"500|503"}[5m]))
+      / sum by (job, namespace) (rate(trimaran_http_requests_total[5m])) > 0.01
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -44,7 +51,15 @@ groups:
 
   # --- lost redundancy ---
   - alert: TrimaranNodeDown
-    expr: up{job="trimaran"} == 0 or trimaran_replica_up == 0
+    # While there are more members than targets, a member that no node reaches is reported under its node name.
+    expr: >
+      up{job="trimaran"} == 0 or trimaran_replica_up == 0
+      or on (job, namespace, instance) (max by (job, namespace, instance)
+      (label_replace(max by (job, namespace, peer) (trimaran_peer_connected{shard=~"|0"}),
+      "instance", "$1", "peer", "(.+)")) == 0
+      and on (job, namespace) max by (job, namespace)
+      (count by (job, namespace, instance) (trimaran_peer_connected{shard=~"|0"}))
+      >= count by (job, namespace) (up{job="trimaran"}))
     for: 1m
     labels: {severity: warning}
     annotations:
@@ -54,11 +69,13 @@ groups:
   - alert: TrimaranBareMajority
     # At most eight nodes vote in shard 0. Further nodes are learners, whether or not they are running.
     expr: >
-      sum by (job) (trimaran_ready unless on (job, instance) trimaran_role{role="learner",shard=~"|0"})
-      <= floor(clamp_max(count by (job) (up{job="trimaran"}), 8) / 2) + 1
-      and count by (job) (up{job="trimaran"}) > 2
-      or max by (job, shard) (trimaran_shard_ready_voters) == floor(max by (job, shard) (trimaran_shard_voters) / 2) + 1
-      and max by (job, shard) (trimaran_shard_voters) > 2
+      sum by (job, namespace) (trimaran_ready unless on (job, namespace, instance) trimaran_role{role="learner",shard=~"|0"})
+      <= floor(clamp_max((max by (job, namespace)
+      (count by (job, namespace, instance) (trimaran_peer_connected{shard=~"|0"})) + 1
+      > count by (job, namespace) (up{job="trimaran"}) or count by (job, namespace) (up{job="trimaran"})) > 2, 8) / 2) + 1
+      or max by (job, namespace, shard) (trimaran_shard_ready_voters)
+      == floor(max by (job, namespace, shard) (trimaran_shard_voters) / 2) + 1
+      and max by (job, namespace, shard) (trimaran_shard_voters) > 2
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -67,8 +84,13 @@ groups:
       runbook: "docs/operate/runbooks.md#trimaranbaremajority"
   - alert: TrimaranNodesApart
     expr: >
-      min by (job, shard) (trimaran_peer_connected) == 0
-      unless on (job) (up{job="trimaran"} == 0) unless on (job, shard) (trimaran_replica_up{shard!~"|0"} == 0)
+      min by (job, namespace, shard) (trimaran_peer_connected) == 0
+      unless on (job, namespace) (up{job="trimaran"} == 0)
+      unless on (job, namespace, shard) (trimaran_replica_up{shard!~"|0"} == 0)
+      unless on (job, namespace) (max by (job, namespace)
+      (count by (job, namespace, instance) (trimaran_peer_connected{shard=~"|0"}))
+      >= count by (job, namespace) (up{job="trimaran"})
+      and on (job, namespace) max by (job, namespace, peer) (trimaran_peer_connected{shard=~"|0"}) == 0)
     for: 2m
     labels: {severity: warning}
     annotations:
@@ -92,7 +114,7 @@ groups:
       action: "Run trimaran scrub to see the damage and the state of the repair"
       runbook: "docs/operate/runbooks.md#trimarandamaged"
   - alert: TrimaranBackupOverdue
-    expr: time() - max by (job) (trimaran_backup_seconds) > 3 * max by (job) (trimaran_backup_interval_seconds)
+    expr: time() - max by (job, namespace) (trimaran_backup_seconds) > 3 * max by (job, namespace) (trimaran_backup_interval_seconds)
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -111,7 +133,7 @@ groups:
       action: "Check its log and its scrub settings, and run trimaran scrub"
       runbook: "docs/operate/runbooks.md#trimarannotscrubbed"
   - alert: TrimaranCertificateEnds
-    expr: max by (job) (trimaran_problems{code="certificate"}) > 0
+    expr: max by (job, namespace) (trimaran_problems{code="certificate"}) > 0
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -119,7 +141,7 @@ groups:
       action: "trimaran doctor names the node and the file. Renew it: trimaran certs issue NODE --replace"
       runbook: "docs/operate/runbooks.md#trimarancertificateends"
   - alert: TrimaranSealKey
-    expr: max by (job) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ|seal-key-unreadable"}) > 0
+    expr: max by (job, namespace) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ|seal-key-unreadable"}) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -147,7 +169,7 @@ groups:
       action: "Find the queue that is growing: trimaran queues"
       runbook: "docs/operate/runbooks.md#trimaranroomendswithinaday"
   - alert: TrimaranSlowDisk
-    expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(trimaran_commit_seconds_bucket[5m]))) > 0.1
+    expr: histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(trimaran_commit_seconds_bucket[5m]))) > 0.1
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -157,9 +179,9 @@ groups:
   - alert: TrimaranLeaderWanders
     # The handovers that spread the leaders of data shards over the nodes do not count.
     expr: >
-      (sum by (job, shard) (increase(trimaran_elections_total{step="won"}[15m]))
-      - sum by (job, shard) (increase(trimaran_handovers_total{cause="balance"}[15m]))
-      or sum by (job, shard) (increase(trimaran_elections_total{step="won"}[15m]))) > 3
+      (sum by (job, namespace, shard) (increase(trimaran_elections_total{step="won"}[15m]))
+      - sum by (job, namespace, shard) (increase(trimaran_handovers_total{cause="balance"}[15m]))
+      or sum by (job, namespace, shard) (increase(trimaran_elections_total{step="won"}[15m]))) > 3
     labels: {severity: warning}
     annotations:
       summary: "More than three leader elections in 15 minutes{{ with $labels.shard }} in shard {{ . }}{{ end }}"
@@ -174,7 +196,7 @@ groups:
       action: "Send, receive and ack in batches. If it is a gateway, raise --gateways"
       runbook: "docs/operate/runbooks.md#trimarancorefull"
   - alert: TrimaranReleasesDiffer
-    expr: count by (job) (count by (job, version) (trimaran_info)) > 1
+    expr: count by (job, namespace) (count by (job, namespace, version) (trimaran_info)) > 1
     for: 1h
     labels: {severity: warning}
     annotations:
@@ -184,7 +206,7 @@ groups:
 
   # --- queues ---
   - alert: TrimaranQueueFull
-    expr: max by (job) (trimaran_problems{code="queue-full"}) > 0
+    expr: max by (job, namespace) (trimaran_problems{code="queue-full"}) > 0
     for: 5m
     labels: {severity: critical}
     annotations:
@@ -194,10 +216,10 @@ groups:
   - alert: TrimaranGivenUp
     # Adds the label `target` if the queue has a dead-letter queue. `topk` guards the join while that setting changes.
     expr: >
-      (increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0)
-      * on (job, queue) group_left (target)
-      topk by (job, queue) (1, max by (job, queue, target) (trimaran_queue_dead_letter_target))
-      or on (job, queue) increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
+      (increase(max by (job, namespace, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0)
+      * on (job, namespace, queue) group_left (target)
+      topk by (job, namespace, queue) (1, max by (job, namespace, queue, target) (trimaran_queue_dead_letter_target))
+      or on (job, namespace, queue) increase(max by (job, namespace, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "Messages of {{ $labels.queue }} were dead-lettered in the last hour"
@@ -206,8 +228,8 @@ groups:
   - alert: TrimaranGivenUpElsewhere
     # Only the first 500 queues of each shard have per-queue metrics.
     expr: >
-      sum by (job) (increase(max by (job, shard) (trimaran_given_up_total)[1h:1m])) > 0
-      unless on (job) increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
+      sum by (job, namespace) (increase(max by (job, namespace, shard) (trimaran_given_up_total)[1h:1m])) > 0
+      unless on (job, namespace) increase(max by (job, namespace, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "Messages were dead-lettered in the last hour, in a queue without per-queue metrics"
@@ -216,8 +238,8 @@ groups:
   - alert: TrimaranQueueOld
     # Messages are meant to wait in a dead-letter queue, and a blocked group has its own alert.
     expr: >
-      max by (job, queue) (trimaran_queue_oldest_seconds) > 900
-      unless on (job, queue) (trimaran_queue_is_dead_letter_queue or trimaran_queue_blocked_seconds)
+      max by (job, namespace, queue) (trimaran_queue_oldest_seconds) > 900
+      unless on (job, namespace, queue) (trimaran_queue_is_dead_letter_queue or trimaran_queue_blocked_seconds)
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -225,7 +247,7 @@ groups:
       action: "trimaran doctor reports whether consumers are missing, too slow, or held back by a limit of the queue"
       runbook: "docs/operate/runbooks.md#trimaranqueueold"
   - alert: TrimaranGroupBlocked
-    expr: max by (job, queue) (trimaran_queue_blocked_seconds) > 0
+    expr: max by (job, namespace, queue) (trimaran_queue_blocked_seconds) > 0
     for: 2m
     labels: {severity: warning}
     annotations:
@@ -233,7 +255,7 @@ groups:
       action: "trimaran doctor names the group and the message that blocks it. Retry or delete that message"
       runbook: "docs/operate/runbooks.md#trimarangroupblocked"
   - alert: TrimaranMessageFailing
-    expr: max by (job, queue) (trimaran_queue_message_failures) > 0
+    expr: max by (job, namespace, queue) (trimaran_queue_message_failures) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -241,7 +263,7 @@ groups:
       action: "trimaran doctor names the message. Fix the cause, delete the message, or set attempts_max on the queue"
       runbook: "docs/operate/runbooks.md#trimaranmessagefailing"
   - alert: TrimaranScheduleFailing
-    expr: max by (job, schedule) (trimaran_schedule_failing) > 0
+    expr: max by (job, namespace, schedule) (trimaran_schedule_failing) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -249,7 +271,7 @@ groups:
       action: "See the cause: trimaran schedules show {{ $labels.schedule }}"
       runbook: "docs/operate/runbooks.md#trimaranschedulefailing"
   - alert: TrimaranPushFailing
-    expr: max by (job, queue) (trimaran_push_failing) > 0
+    expr: max by (job, namespace, queue) (trimaran_push_failing) > 0
     for: 5m
     labels: {severity: warning}
     annotations:

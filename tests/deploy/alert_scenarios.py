@@ -40,7 +40,58 @@ def _of_shard(shard: int, metric: str, *values: str, more: str = "") -> dict[str
     return {name[:-1] + f',shard="{shard}"{more}}}': each for name, each in _nodes(metric, *values).items()}
 
 
+def _in(namespace: str, series: dict[str, str]) -> dict[str, str]:
+    return {name[:-1] + f',namespace="{namespace}"}}': each for name, each in series.items()}
+
+
+def _pods(count: int, last_up: str, last_connected: str) -> dict[str, str]:
+    """Return the series of a cluster in which all pods but the last are healthy."""
+    *healthy, last = "abcde"[:count]
+    values = ["1x60"] * len(healthy)
+    series = _nodes("up", *values, last_up) | _nodes("trimaran_ready", *values, last_up)
+    for node in healthy:
+        for peer in sorted({*healthy, last} - {node}):
+            name = _STUCK.format("trimaran_peer_connected", node, f'peer="{peer}"')
+            series[name] = last_connected if peer == last else "1x60"
+    return series
+
+
+PROD = {"namespace": "prod"}
+PENDING = "1x10 stale"
+
 SCENARIOS = (
+    *(
+        Scenario(
+            f"one of {count} pods has the `up` values {up}, beside a healthy namesake",
+            "1m",
+            _in("prod", _pods(count, up, "1x10 0x50")) | _in("staging", _pods(count, "1x60", "1x60")),
+            {
+                ("9m", "TrimaranNodeDown"): [],
+                ("9m", "TrimaranBareMajority"): [],
+                ("30m", "TrimaranNodeDown"): [PROD | {"instance": "abcde"[count - 1]}],
+                ("30m", "TrimaranBareMajority"): [PROD] if count in (3, 4) else [],
+                ("30m", "TrimaranNodesApart"): [],
+            },
+        )
+        for count, up in ((2, PENDING), (3, PENDING), (3, "1x10 0x50"), (4, PENDING), (5, PENDING))
+    ),
+    Scenario(
+        "a pod is removed from one cluster; in its namesake, a running pod is cut off",
+        "1m",
+        _in("staging", _pods(4, "1x10 stale", "1x10 stale")) | _in("prod", _pods(3, "1x60", "0x60")),
+        {
+            ("30m", "TrimaranNodeDown"): [],
+            ("30m", "TrimaranBareMajority"): [],
+            ("30m", "TrimaranNodesApart"): [PROD],
+        },
+    ),
+    Scenario(
+        "beside a healthy namesake, a cluster loses its leader, then its nodes, and then its targets",
+        "1m",
+        _in("prod", _nodes("trimaran_leader", "1x10 0x9 stale") | _nodes("up", "1x20 0x9 stale"))
+        | _in("staging", _nodes("trimaran_leader", "1x100") | _nodes("up", "1x100")),
+        {(f"{at}m", "TrimaranNoLeader"): [PROD] if 10 < at < 90 else [] for at in (5, 15, 25, 85, 95)},
+    ),
     Scenario(
         "shard 2 has an election, and later no leader; then shard 0 has none while shard 1 has one",
         "10s",

@@ -35,6 +35,12 @@ def test_alerts_use_only_documented_metrics() -> None:
     assert {name.removesuffix("_bucket") for name in named} <= measured
 
 
+def test_alerts_never_combine_the_clusters_of_two_namespaces() -> None:
+    for name, alert in ALERTS.items():
+        for labels in re.findall(r"\b(?:by|on) \(([^)]*)\)(?! absent)", alert["expr"]):
+            assert labels.startswith("job, namespace"), name
+
+
 def test_alerts_fire_as_their_scenarios_expect(tmp_path: Path) -> None:
     tool = promtool.need()
     subprocess.run([tool, "check", "rules", RULES], capture_output=True, check=True)

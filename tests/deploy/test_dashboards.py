@@ -26,7 +26,7 @@ from trimaran.api.overview.stuck import FAILURES_MIN
 from trimaran.cli.main import run
 from trimaran.storage.operations.backup import RecordBackup
 
-CHOSEN = {"$job": "trimaran", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
+CHOSEN = {"$job": "trimaran", "$namespace": "", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
 QUERIES = [each for board in DASHBOARDS for row in board.rows for panel in row for each in panel.queries.items()]
 
 
@@ -107,7 +107,7 @@ def test_dashboards_add_up_the_shards(sharded: list[Sample], tmp_path: Path) -> 
 
 
 def test_dashboards_use_only_existing_metrics_and_labels(scraped: list[Sample], sharded: list[Sample]) -> None:
-    labels = defaultdict[str, set[str]](lambda: {"job", "instance"})
+    labels = defaultdict[str, set[str]](lambda: {"job", "namespace", "instance"})
     for sample in scraped + sharded:
         labels[sample.name] |= sample.labels.keys()
     variables = [("{{" + label + "}}", series) for board in DASHBOARDS for label, series in board.variables.items()]
@@ -153,6 +153,15 @@ def test_dashboard_does_not_show_a_down_cluster_as_healthy(tmp_path: Path) -> No
     evaluate(tmp_path, series, [(query_of(OVERVIEW, title), "5m", value) for title, value in shown.items()])
 
 
+def test_dashboard_counts_a_pending_pod_as_down_and_ignores_other_namespaces(tmp_path: Path) -> None:
+    series = {'trimaran_ready{job="trimaran",namespace="staging",instance="c"}': "1x5"}
+    for node, peer in ("ab", "ac", "ba", "bc"):
+        labels = f'job="trimaran",instance="{node}"'
+        series |= {f"up{{{labels}}}": "1x5", f"trimaran_ready{{{labels}}}": "1x5"}
+        series[f'trimaran_peer_connected{{{labels},peer="{peer}"}}'] = "0x5" if peer == "c" else "1x5"
+    evaluate(tmp_path, series, [(query_of(OVERVIEW, "Nodes down"), "5m", 1)])
+
+
 def test_dashboard_alert_and_doctor_share_the_message_age_threshold() -> None:
     assert OLD_S * 1000 == BACKLOG_AGE_MS
     assert f"(trimaran_queue_oldest_seconds) > {OLD_S} " in ALERTS["TrimaranQueueOld"]["expr"]
@@ -168,7 +177,7 @@ def test_dashboard_export_can_be_provisioned(tmp_path: Path) -> None:
         places = [panel["gridPos"] for panel in board["panels"]]
         assert {sum(other["w"] for other in places if other["y"] == place["y"]) for place in places} == {GRID_WIDTH}
     for _, query in QUERIES:
-        assert not re.search(r'\b(trimaran_\w++|up\b)(?!{job="\$job")', query), "it would mix clusters"
+        assert not re.search(r'\b(trimaran_\w++|up\b)(?!{job="\$job",namespace="\$namespace")', query), "mixes clusters"
 
 
 def test_dashboard_export_overwrites_changed_files_only_with_force(
