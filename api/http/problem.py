@@ -55,7 +55,7 @@ class ProblemOut(_Cause, total=False):
     quota: Annotated[str, describe("The name pattern or access key that the quota applies to.")]
     used: Annotated[int, describe("The current usage of the limited resource.")]
     stale: Annotated[list[str], describe("The positions of the stale receipts in the request.")]
-    queue: Annotated[str, describe("The queue that caused the publish to be refused.")]
+    queue: Annotated[str, describe("The queue that caused the publish or transaction to be refused.")]
     remedy: str
     outcome: Literal["unknown", "not_done"]
     fate: FateOut

@@ -22,6 +22,7 @@ from trimaran.api.http.encoder import ChunkedJson
 from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN, reservation_of
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
+from trimaran.api.input.json_errors import choices_at, syntax_error
 from trimaran.api.input.text import as_utf8
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
@@ -283,22 +284,24 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
     try:
         decoded: _W = _decoder(kind, form)(data)
     except msgspec.ValidationError as error:
-        raise _malformed(error) from None
+        raise _malformed(error, kind) from None
     except RecursionError:
         raise too_deep() from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         if form is msgspec.msgpack:
             raise invalid("$", "this is not msgpack", "Send one map.") from None
-        raise invalid("$", "this is not JSON", "Send one JSON object in UTF-8, without lone surrogates.") from None
+        raise invalid("$", f"this is not JSON: {syntax_error(data, error)}", "Send one JSON object in UTF-8.") from None
     return decoded
 
 
-def _malformed(error: msgspec.ValidationError) -> Problem:
+def _malformed(error: msgspec.ValidationError, kind: type) -> Problem:
     message, _, where = str(error).partition(" - at ")
     path, limit = _PATH.search(where), _LIMIT.search(message)
     remedy = "See /openapi.json for the expected format."
     if where.endswith(".body`") and message.startswith("Expected `str`"):
         remedy = "Give a string as body, or any JSON value as body_json."
+    elif path and message.startswith("Invalid enum value") and (choices := choices_at(kind, path[0])):
+        remedy = f"Give one of {', '.join(choices)}."
     return invalid(path[0] if path else "$", message[:_ECHO_CHARACTERS_MAX], remedy, int(limit[1]) if limit else None)
 
 

@@ -7,7 +7,7 @@ from typing import Any, Literal, get_origin
 
 import msgspec
 
-from trimaran.api.input.values import parse_bool, parse_by_name
+from trimaran.api.input.values import parse_bool, parse_by_name, parse_count
 from trimaran.storage.settings import QueueSettings
 
 _TYPES = {field.name: field.type for field in msgspec.structs.fields(QueueSettings)}
@@ -33,7 +33,10 @@ def parse_queue_setting(name: str, text: str) -> Any:
         return str(value).lower()
     if isinstance(value, dict) and get_origin(kind) is not dict:  # a backoff or a rate
         return {field: _with_unit(field, each) for field, each in value.items()}
-    return _with_unit(name, value)
+    value = _with_unit(name, value)
+    if kind is int and type(value) is not int:
+        return parse_count(value if isinstance(value, str) else text)
+    return value
 
 
 def _with_unit(name: str, value: Any) -> Any:

@@ -66,6 +66,13 @@ def parse_size(text: str) -> int:
     raise ValueError(f"{text!r} is not a size: write a whole number of bytes, or 500MB, 1.5GiB")
 
 
+def parse_count(text: str) -> int:
+    """Parse a whole number. Commas and points are refused: 10.000 is ten in some countries."""
+    if not re.fullmatch(r"[-+]?\d{1,20}(_\d{1,20}){0,9}", text.strip(), re.ASCII):
+        raise ValueError(f"{text!r} is not a whole number: write only digits, such as 10000")
+    return int(text)
+
+
 def format_size(size: int) -> str:
     """Return a size in the largest binary unit that gives a whole number, such as 256GiB."""
     units = {"TiB": TIB, "GiB": GIB, "MiB": MIB, "KiB": KIB}

@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
-from trimaran.api.http.request import MESSAGE_ID_MAX, integer, queue_name, read, respond
+from trimaran.api.http.request import MESSAGE_ID_MAX, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
 from trimaran.api.native.submit import query, submit
@@ -29,7 +29,7 @@ from trimaran.storage.operations.queues import (
     QueuePut,
     QueuePutWhilePaused,
 )
-from trimaran.storage.operations.refusals import SETTINGS_CHANGED, Refused
+from trimaran.storage.operations.refusals import QUEUE_EXISTS, SETTINGS_CHANGED, Refused
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import QueueSettings, contradiction, malformed
 from trimaran.storage.settings import out_of_range as setting_out_of_range
@@ -137,7 +137,17 @@ async def put_queue(request: web.Request) -> web.Response:
     name, settings = queue_name(request), await read(request, QueueSettings)
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
-    outcome = (await submit(request, PutQueue(name, settings, only_new=only_new))).outcome
+    is_empty = not await read_bytes(request)  # such as a failed export, which must not reset the queue
+    try:
+        outcome = (await submit(request, PutQueue(name, settings, only_new=only_new or is_empty))).outcome
+    except Problem as problem:
+        if only_new or problem.slug != QUEUE_EXISTS.replace("_", "-"):
+            raise
+        out = await _change_settings(request, name, {}, {})
+        if out.settings != _settings(settings):
+            warning = "the request has no body, so the queue keeps its settings; send {} to reset them"
+            out.warnings = [warning] if out.warnings is UNSET else [warning, *out.warnings]
+        return respond(request, out)
     return respond(request, _put_out(name, settings, outcome), 201 if outcome.created else 200)
 
 
@@ -146,22 +156,22 @@ async def change_queue(request: web.Request) -> web.Response:
     name, change = queue_name(request), await read(request, SettingsChange)
     given = _given(change)
     expected = _given(given.pop("instead_of", SomeSettings()))
-    return await _change_settings(request, name, given, expected)
+    return respond(request, await _change_settings(request, name, given, expected))
 
 
 async def pause_queue(request: web.Request) -> web.Response:
     """Pause a queue: it delivers no messages until it is resumed. Sends, acks and retention are not affected."""
-    return await _change_settings(request, queue_name(request), {"paused": True}, {})
+    return respond(request, await _change_settings(request, queue_name(request), {"paused": True}, {}))
 
 
 async def resume_queue(request: web.Request) -> web.Response:
     """Resume a paused queue."""
-    return await _change_settings(request, queue_name(request), {"paused": False}, {})
+    return respond(request, await _change_settings(request, queue_name(request), {"paused": False}, {}))
 
 
 async def _change_settings(
     request: web.Request, name: str, given: dict[str, Any], expected: dict[str, Any]
-) -> web.Response:
+) -> QueuePutOut:
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
@@ -174,7 +184,7 @@ async def _change_settings(
             if problem.slug != SETTINGS_CHANGED.replace("_", "-") or before != info.settings:
                 raise
             continue
-        return respond(request, _put_out(name, settings, outcome))
+        return _put_out(name, settings, outcome)
     raise refused(Refused(SETTINGS_CHANGED))
 
 

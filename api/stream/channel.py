@@ -22,9 +22,12 @@ from trimaran.api.stream.websocket import (
     CONTINUATION,
     PING,
     PONG,
+    TEXT,
     CloseCode,
     Reader,
     StreamError,
+    check_close,
+    check_text,
     encode_message,
     violation,
 )
@@ -198,11 +201,14 @@ class Channel(asyncio.Protocol, ABC):
     def _on_message(self, opcode: int, payload: bytearray) -> None:
         if opcode == CONTINUATION:
             return
+        if opcode == TEXT:
+            check_text(payload)
         if opcode <= BINARY:
             self.handle(self.encoding.read(opcode, payload))
         elif opcode == PING:
             self._write(PONG, bytes(payload))
         elif opcode == CLOSE:
+            check_close(payload)
             self.close(CloseCode.NORMAL)
             self._transport.close()
 

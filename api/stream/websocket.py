@@ -14,6 +14,7 @@ from enum import IntEnum
 from aiohttp._websocket.helpers import websocket_mask
 
 from trimaran.api.http.problem import Problem
+from trimaran.api.input.text import is_utf8
 
 CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
 CONTROL_BYTES_MAX = 125
@@ -51,6 +52,20 @@ def violation(code: CloseCode, detail: str) -> StreamError:
     """Return the error for a client that does not follow the protocol."""
     remedy = "Follow docs/reference/stream.md, and open a new stream."
     return StreamError(code, Problem(400, "stream-protocol", "The stream protocol was violated", detail, remedy=remedy))
+
+
+def check_text(payload: bytes | bytearray) -> None:
+    """Raise `StreamError` unless the payload is valid UTF-8."""
+    if not payload.isascii() and not is_utf8(payload):
+        raise violation(CloseCode.MALFORMED, "A text message or a close reason is not valid UTF-8.")
+
+
+def check_close(payload: bytearray) -> None:
+    """Raise `StreamError` unless a close frame is empty, or has a code that may be sent and a valid reason."""
+    code = int.from_bytes(payload[:2])
+    if payload and not (1000 <= code <= 1003 or 1007 <= code <= 1014 or 3000 <= code <= 4999):
+        raise violation(CloseCode.PROTOCOL_ERROR, "A WebSocket close frame has no valid code.")
+    check_text(payload[2:])
 
 
 def accept_key(key: str) -> str:

@@ -270,3 +270,38 @@ def test_url_without_a_scheme_is_http_unless_that_could_expose_a_key(monkeypatch
     assert Nodes("127.0.0.1:7700", "ID:secret", None, 0).urls == ["http://127.0.0.1:7700"]
     with pytest.raises(ValueError, match="write https://mq:7700 or http://mq:7700"):
         Nodes("mq:7700", "ID:secret", None, 0)
+
+
+async def test_empty_settings_file_creates_a_queue_but_never_resets_one(node):
+    assert (await ask(node, "PUT", "/v1/queues/q", b"")).status == 201
+    await ask(node, "PATCH", "/v1/queues/q", {"attempts_max": 5})
+    kept = await ask(node, "PUT", "/v1/queues/q", b"")
+    assert (kept.status, kept["changed"], kept["settings"]["attempts_max"]) == (200, False, 5)
+    assert "no body" in kept["warnings"][0]
+    assert (await ask(node, "PUT", "/v1/queues/q", {}))["settings"]["attempts_max"] == 0
+
+
+@pytest.mark.parametrize(
+    ("body", "cause"),
+    [
+        (b'{"fair": true,\n}', "line 2, column 1: trailing comma"),
+        ('{"tags": {"ö": ""} // no\n}'.encode(), "line 1, column 20: JSON has no comments"),
+        (b"{} # no", "column 4: JSON has no comments"),
+        (b"{'fair': true}", "column 2: strings need straight double quotes"),
+        (b'{"tags": {"a": "\xf6"}}', "column 17: byte 0xf6"),
+        (b'{"fair": true', "is incomplete"),
+        (b'{"overflow": "REJECT"}', "one of dead_letter, drop_oldest, reject."),
+        (b'{"instead_of": {"on_expiry": "x"}}', "one of dead_letter, drop."),
+    ],
+)
+async def test_http_body_that_is_wrong_names_the_position_or_the_choices(node, body, cause):
+    refused = await ask(node, "PATCH", "/v1/queues/q", body)
+    assert cause in refused["detail"] + refused["remedy"]
+
+
+async def test_count_may_have_leading_zeros_but_no_ambiguous_separator(queue, trimaran):
+    await trimaran("queues", "set", "q", "attempts_max=010", "messages_max=10_000")
+    for text in ("10,000", "10.000", "true"):
+        assert "write only digits" in (await trimaran("queues", "set", "q", f"messages_max={text}"))[2]
+    found = await settings(trimaran, "q")
+    assert (found["attempts_max"], found["messages_max"]) == (10, 10_000)

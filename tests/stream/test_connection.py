@@ -131,6 +131,11 @@ def test_unsent_output_over_https_stays_counted_after_a_partial_read(
         (masked(PING, b"p" * 126), 1002),
         (b"GET / HTTP/1.1\r\n\r\n", 1002),
         (masked(0x81, b"[]"), 1003),
+        (masked(0x88, b""), 1000),
+        (masked(0x88, b"\x03"), 1002),
+        *[(masked(0x88, code.to_bytes(2)), 1002) for code in (999, 1004, 1006, 1015, 2999, 5000)],
+        *[(masked(0x88, code.to_bytes(2) + "ö".encode()), 1000) for code in (1000, 1003, 1007, 1014, 3000, 4999)],
+        (masked(0x88, b"\x03\xe8\xff"), 1007),
         (masked(BINARY, b""), 1007),
         (masked(BINARY, b"\x91" * 100_000), 1007),
         (masked(BINARY, b"\x91\x94\xa4send\1\xa1q" + b"\x91" * 100_000 + b"\0"), 1007),
@@ -151,6 +156,14 @@ async def test_malformed_input_closes_only_its_own_stream(node: Gateway, data: b
         assert await close_code(reader) == code
         await other.call("send", "jobs", {"body": "a"})
         assert (await counts(node), node.budget.held) == ((1, 0), 0)
+
+
+async def test_invalid_utf8_in_a_body_closes_a_json_stream(node: Gateway) -> None:
+    async with connect(node) as peer:
+        await peer.call("send", "jobs", {"body": "ö"})
+        await peer.socket.send_frame(b'[["send", 1, "jobs", {"body": "\xf6"}]]', 1)
+        assert "UTF-8" in (await peer.take(0, "closing"))[1]["detail"]
+        assert (await peer.closed())[0] == 1007
 
 
 async def test_oversized_message_gets_its_reason_while_the_client_is_still_writing(node: Gateway) -> None:
