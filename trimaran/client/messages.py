@@ -25,6 +25,16 @@ NOTE_BYTES_MAX = 64 * 1024
 log = logging.getLogger("trimaran")
 
 
+def fit_reason(reason: str) -> str:
+    """Truncate a failure reason. A traceback first loses its outermost frames, because it ends with the exception."""
+    encoded, header, frame = reason.encode(errors="replace"), b"Traceback (most recent call last):\n", b'\n  File "'
+    if len(encoded) > REASON_BYTES_MAX and encoded.startswith(header) and frame in encoded:
+        header += b"  ..."
+        start = encoded.find(frame, len(encoded) + len(header) - REASON_BYTES_MAX)
+        encoded = header + encoded[start if start >= 0 else encoded.rfind(frame) :]
+    return encoded[:REASON_BYTES_MAX].decode(errors="ignore")
+
+
 class BaseMessage(Aliased, Generic[T]):
     """The fields of a received message, shared by the blocking and asyncio classes.
 
@@ -179,7 +189,7 @@ class AsyncMessage(BaseMessage[T]):
         self._untrack()
         if self._on_return is not None:
             self._on_return(self)
-        reason = reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
+        reason = fit_reason(reason)
         response = await self.queue.post(
             "nack", {"receipts": [self.receipt], "reason": reason, **fields}, deduplicate=False
         )
