@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+from typing import NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -11,30 +14,79 @@ from trimaran.api.access.submitter import CLIENT
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
+from trimaran.api.overview.backups import backup_problems
 from trimaran.api.overview.problems import problem_out
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import BEHIND_ENTRIES, sort_by_severity
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.network.tls import Tls
+from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.raft.membership import VOTERS_MAX
+from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 
 RESOURCES_TIMEOUT_MS = 500
 """How long the page waits for the nodes' disk and memory figures. It must open quickly when a node hangs."""
 
 
+class NodeResources(NamedTuple):
+    """The totals of a node's replicas, without those of `missing_shards`, which did not respond."""
+
+    store_bytes: int
+    free_bytes: int
+    memory_bytes: int
+    missing_shards: list[int]
+
+
 async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
-    problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
-    resources = await client.shard_0.resources(timeout_ms=RESOURCES_TIMEOUT_MS)
-    cluster = client.status()
+    resources, backups = await asyncio.gather(_read_resources(client), _read_backups(client))
+    cluster, found = client.status(), client.problems()
+    found = [*found, *backup_problems(backups or BackupStatus(), int(1000 * time.time()), found)]
     return await visit.render(
         "cluster.html",
-        problems=problems,
+        problems=msgspec.to_builtins([problem_out(each) for each in sort_by_severity(found)]),
+        backups=backups,
+        certificates=[
+            ("between nodes" if isinstance(each, Tls) else "HTTPS", int(1000 * each._expires_s))
+            for each in client.certificates
+        ],
         resources=resources,
         meter=visit.request.app[METER],
         stoppable=stoppable_nodes(cluster),
         replicas=_replicas_by_node(cluster),
         voters_max=VOTERS_MAX,
     )
+
+
+async def _read_backups(client: ShardRouter) -> BackupStatus | None:
+    """Read shard 0 alone, which has the last backup, so that a data shard that hangs does not delay the page."""
+    try:
+        response = await client.read_local_in(0, GetBackupStatus(), timeout_ms=RESOURCES_TIMEOUT_MS)
+    except ClusterError:
+        return None
+    return response.outcome if isinstance(response.outcome, BackupStatus) else None
+
+
+async def _read_resources(client: ShardRouter) -> dict[str, NodeResources]:
+    """Add up the replicas of each node. They share a disk, so the free space is the least that any of them has."""
+    by_node: dict[str, dict[int, ResourcesResponse]] = {}
+    requests = [each.resources(timeout_ms=RESOURCES_TIMEOUT_MS) for each in client.clients.values()]
+    for responses in await asyncio.gather(*requests):
+        for name, response in responses.items():
+            by_node.setdefault(node_of(name), {})[shard_of(name)] = response
+    replicas = _replicas_by_node(client.status())
+    return {
+        node: NodeResources(
+            sum(each.store_bytes for each in by_shard.values()),
+            min(each.free_bytes for each in by_shard.values()),
+            sum(each.memory_bytes for each in by_shard.values()),
+            sorted({0, *(shard.shard for shard, _ in replicas.get(node, ()))} - by_shard.keys()),
+        )
+        for node, by_shard in by_node.items()
+    }
 
 
 def stoppable_nodes(cluster: Status) -> set[str]:

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from trimaran.api.console.display.bodies import format_body
 from trimaran.api.console.display.folding import fold_events
-from trimaran.api.console.display.formatting import clock, milliseconds, sentence, span
+from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence, span
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
@@ -92,8 +92,12 @@ async def show(visit: Visit) -> web.Response:
         if message is not None and "dead" in message and message["state"] != "dead":
             why = [_describe_dead_letter(message["dead"]), *(why if found["reasons"] else [])]
     is_dead = message is not None and is_dead_letter(message, queue)
+    timeline = _timeline(await _histories(visit, queue, history), message)
+    last_error = error_block(_last_reason(timeline, message, fate))
+    _add_error_blocks(timeline, last_error)
     return await visit.render(
         "message.html",
+        last_error=last_error,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
         same_reason=reason_link(visit, message["dead"]) if message is not None and is_dead else {},
@@ -105,11 +109,11 @@ async def show(visit: Visit) -> web.Response:
         why=why or [_describe_final_state(fate)],
         note=await _ack_note(visit, queue, message_id) if fate is not None and fate["event"] == "acked" else "",
         moved_to=fate if fate is not None and "message_id" in fate else None,
-        timeline=fold_events(_timeline(await _histories(visit, queue, history), message)),
+        timeline=fold_events(timeline),
         forgotten=history["forgotten"],
         delays=DELAYS,
         body=None if message is None else format_body(message["body"], visit.request.query.get("as", "")),
-        properties=[] if message is None else _properties(message),
+        properties=[] if message is None else _properties(message, queue),
     )
 
 
@@ -140,7 +144,8 @@ def _describe_reasons(found: ReasonsOut) -> list[str]:
         )
         template = _REASONS.get(reason["code"], reason["code"].replace("_", " "))
         description = template.format(
-            detail=reason.get("detail") or ("an unnamed consumer" if reason["code"] == "leased" else "no details"),
+            detail=error_line(reason.get("detail") or "")
+            or ("an unnamed consumer" if reason["code"] == "leased" else "no details"),
             until=when,
         )
         result.append(sentence(description))
@@ -150,7 +155,7 @@ def _describe_reasons(found: ReasonsOut) -> list[str]:
 def _describe_dead_letter(dead: DeadOut) -> str:
     times = "attempt" if dead["attempts"] == 1 else "attempts"
     result = f"It was dead-lettered in {dead['queue']} after {dead['attempts']} {times}"
-    return sentence(f"{result}: {dead['reason']}" if dead["reason"] else result)
+    return sentence(f"{result}: {error_line(dead['reason'])}" if dead["reason"] else result)
 
 
 def _remaining_ms(until: str) -> int:
@@ -165,7 +170,7 @@ def _describe_final_state(fate: FateOut | None) -> str:
     when = f", {clock(fate['timestamp'])} UTC" if "timestamp" in fate else ""
     to = fate.get("queue", "another queue")
     description = _EVENTS.get(fate["event"], fate["event"]).format(who="its consumer", queue=to, here="")
-    reason = f": {fate['reason']}" if fate.get("reason") else ""
+    reason = f": {error_line(fate['reason'])}" if fate.get("reason") else ""
     return sentence(f"The message is no longer in the queue. {description}{reason}{when}")
 
 
@@ -201,22 +206,48 @@ def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None
                 "who": event.get("consumer") or "an unnamed consumer",
                 "queue": event.get("queue") or "another queue",
             }
-            reason = f": {event['reason']}" if event.get("reason") and what != "redriven" else ""
-            text = _EVENTS.get(what, what).format(**names, here=here) + reason
+            reason = "" if what == "redriven" else event.get("reason", "")
+            text = _EVENTS.get(what, what).format(**names, here=here) + (f": {error_line(reason)}" if reason else "")
             kind = "good" if what in _GOOD else "bad" if what in _BAD else ""
             link = event if what == "moved" and "message_id" in event else None
-            label = _LABELS.get(what, what) + (f" ({reason_type(event['reason'])})" if reason else "")
-            timeline.append({"at": event["timestamp"], "text": text, "label": label, "kind": kind, "link": link})
+            label = _LABELS.get(what, what) + (f" ({reason_type(reason)})" if reason else "")
+            timeline.append(
+                {"at": event["timestamp"], "text": text, "label": label, "kind": kind, "link": link, "reason": reason}
+            )
     if message is not None and message["state"] == "leased":
         who = message.get("consumer") or "an unnamed consumer"
         timeline.append({"at": message["last_delivered"], "text": f"Received by {who}", "kind": "now", "link": None})
     for before, after in pairwise(timeline):
         before["gap"] = milliseconds(after["at"]) - milliseconds(before["at"])
-    return [{"gap": 0} | event for event in timeline]
+    return [{"gap": 0, "reason": ""} | event for event in timeline]
 
 
-def _properties(message: ListedOut) -> list[tuple[str, object]]:
-    result: list[tuple[str, object]] = [("attempts", message["attempts"])]
+def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, fate: FateOut | None) -> str:
+    """Return the reason of the latest failure. A dead letter keeps its own after the history has dropped it."""
+    recorded = message["dead"] if message is not None and "dead" in message else fate
+    reasons = (event["reason"] for event in reversed(timeline) if event["reason"])
+    return next(reasons, "" if recorded is None else recorded.get("reason", ""))
+
+
+def _add_error_blocks(timeline: list[dict[str, Any]], last_error: str) -> None:
+    """Give each reason of several lines to the first event that has it, except the one that heads the page."""
+    shown = {last_error}
+    for number, event in enumerate(timeline):
+        block = error_block(event["reason"])
+        event.update(number=number, block="" if block in shown else block)
+        shown.add(block)
+
+
+def _describe_attempts(message: ListedOut, queue: str) -> str:
+    """Count a dead letter's attempts in its source queue, because the count restarts when it moves."""
+    if "dead" not in message or message["dead"]["queue"] == queue:
+        return str(message["attempts"])
+    here = f", {message['attempts']} in this queue" if message["attempts"] else ""
+    return f"{message['dead']['attempts']} in {message['dead']['queue']}{here}"
+
+
+def _properties(message: ListedOut, queue: str) -> list[tuple[str, object]]:
+    result: list[tuple[str, object]] = [("attempts", _describe_attempts(message, queue))]
     result += [(name.replace("_", " "), message[name]) for name in _PROPERTIES if name in message]
     result += [(name.replace("_", " "), f"{clock(message[name])} UTC") for name in _TIMES if name in message]
     return result

@@ -106,7 +106,7 @@ async def _sorted(
 
 
 async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[str, str]:
-    """Return the sparkline points for each queue that recently had ready messages. `queues` is keyed by series."""
+    """Return the sparkline path for each queue that recently had ready messages. `queues` is keyed by series."""
     since_s = flow.now_s() - TIERS[STEP_S]
     found: dict[int, list[Sample]] = defaultdict(list)
     with suppress(ClusterError):
@@ -115,9 +115,13 @@ async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[st
     sparks = {}
     for series, samples in found.items():
         if top := max(each.ready for each in samples):
-            sparks[queues[series].queue] = " ".join(
-                f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (top - each.ready) // top}" for each in samples
-            )
+            path, previous_s = "", 0
+            for each in samples:
+                point = f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (top - each.ready) // top}"
+                # After a gap, a new line starts. Repeating its first point makes an isolated sample visible.
+                path += f"M{point} {point}" if each.at_s - previous_s > SPARK_EVERY * STEP_S else f" {point}"
+                previous_s = each.at_s
+            sparks[queues[series].queue] = path
             await asyncio.sleep(0)  # 100 sparklines take several milliseconds, so let other requests run
     return sparks
 

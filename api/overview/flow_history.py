@@ -34,6 +34,10 @@ READ_TIMEOUT_S = 1.0
 """How long a reader waits for the file. Pages must load even when the disk hangs."""
 ALL_QUEUES = 0
 """The series id of all queues combined."""
+INCOMPLETE = -1
+"""The series id of a marker for times at which a shard could not be read. A queue without a row is then unknown rather
+than empty, and so is the total.
+"""
 
 _SCHEMA = """
 PRAGMA synchronous = OFF;
@@ -55,13 +59,18 @@ _MERGE = (
     "REPLACE INTO samples SELECT :coarse, :at, series, sum(came), sum(went), max(ready), max(oldest_s) "
     f"FROM samples {_WITHIN} GROUP BY series",
 )
-_READ = """
+_READ = f"""
 SELECT json_group_array(json_array(
     times.at, wanted.value, covered_ms, ifnull(came, 0), ifnull(went, 0), ifnull(ready, 0), ifnull(oldest_s, 0)
 ))
 FROM times CROSS JOIN json_each(?) AS wanted
 LEFT JOIN samples ON samples.step = times.step AND samples.at = times.at AND series = wanted.value
-WHERE times.step = ? AND times.at > ? AND times.at % ? = 0
+WHERE times.step = ? AND times.at > ? AND times.at % ? = 0 AND (
+    samples.series != {ALL_QUEUES} OR NOT EXISTS (
+        SELECT 1 FROM samples AS marker
+        WHERE marker.step = times.step AND marker.at = times.at AND marker.series = {INCOMPLETE}
+    )
+)
 """
 _RECENT = "SELECT max(at), sum(covered_ms) FROM times WHERE step = ? AND at > ?"
 _SUMS = """

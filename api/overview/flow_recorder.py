@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 import structlog
 
 from trimaran.api.overview.batches import in_batches
-from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured
+from trimaran.api.overview.flow_history import ALL_QUEUES, INCOMPLETE, STEP_S, FlowHistory, Measured
 from trimaran.api.overview.queue_table import Queues, QueueTables
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -36,6 +36,8 @@ class FlowRecorder:
         """The total inflow and outflow of each series at the previous sample; None if there is no valid one."""
         self._last_s = 0.0
         self._last_wall_s = 0
+        self._is_incomplete = False
+        """Whether the latest listing may lack the queues of a shard."""
 
     async def run(self) -> None:
         """Take a sample at every step, until cancelled."""
@@ -76,6 +78,8 @@ class FlowRecorder:
                     if queue.queue in queues.sources:  # dead letters are no backlog
                         ready = oldest_s = 0
                     combined = combined[0] + came, combined[1] + went, combined[2] + ready, max(combined[3], oldest_s)
+        if self._is_incomplete:
+            measured = dict.fromkeys((INCOMPLETE, *totals), (0, 0, 0, 0)) | measured
         covered_ms = max(1, round(1000 * (monotonic_s - self._last_s)))
         self._totals, self._last_s, self._last_wall_s = totals, monotonic_s, now_s
         if before is not None:
@@ -88,11 +92,13 @@ class FlowRecorder:
 
     async def _queues(self, queues: Queues) -> AsyncIterator[tuple[int, QueueInfo]]:
         """Yield all queues with their series, and add them to `queues`."""
-        after = ""
+        after, self._is_incomplete = "", False
         while True:
             response = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
             if not isinstance(response.outcome, QueueList):
                 raise ClusterError("not_done", "this node's replica cannot list its queues")
+            if self._client.data_shards and response.staleness_ms is None:
+                self._is_incomplete = True
             if not response.outcome.queues:
                 self._tables.offer(queues)
                 return

@@ -21,6 +21,7 @@ from unittest.mock import patch
 
 from tests.api.fake_client import Gateway
 from tests.api.keys import keyed_gateway
+from tests.cluster.network.certs import Authority
 from tests.console import browser
 from trimaran import __version__
 from trimaran.api.overview.flow_history import STEP_S, FlowHistory
@@ -29,6 +30,7 @@ from trimaran.cluster.client.problems import FindingTracker, find_problems
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.operations.backup import RecordBackup
 
 DIRECTORY = Path(__file__).parents[2] / "docs" / "pictures"
 PICTURES = {
@@ -43,6 +45,12 @@ PICTURES = {
 """The page and theme of each screenshot."""
 WIDTH = 1280
 MINUTE_MS = 60_000
+TRACEBACK = """Traceback (most recent call last):
+  File "/app/payments.py", line 41, in pay
+    bank.charge(order)
+  File "/app/bank.py", line 9, in charge
+    raise CardError(response.text)
+CardError: the card has expired"""
 
 
 async def ask(node: Gateway, method: str, path: str, document: object) -> Any:
@@ -71,7 +79,7 @@ async def pay(node: Gateway) -> None:
 async def fail_payments(node: Gateway) -> None:
     """Nack the payments that are ready."""
     for count, reason in (
-        (3, "CardError('the card has expired')"),
+        (3, TRACEBACK),
         (5, "TimeoutError('the bank did not answer in 10.2 s')"),
         (4, "TimeoutError('the bank did not answer in 10.4 s')"),
     ):
@@ -99,6 +107,7 @@ async def simulate(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
         if ago in (14, 12, 10):
             await fail_payments(node)
         await recorder.sample(client.now_ms // 1000, client.now_ms / 1000)
+    await client.submit(RecordBackup(client.now_ms - 18 * MINUTE_MS, 60 * MINUTE_MS), timeout_ms=1000)
     for number in range(1, 4):
         receive = {"max": 8, "consumer": f"packer-{number}", "lease_ms": 10 * MINUTE_MS}
         await ask(node, "POST", "/v1/queues/orders/receive", receive)
@@ -124,6 +133,7 @@ async def shop() -> AsyncIterator[Gateway]:
         async with keyed_gateway(flow_file=path) as node:
             await simulate(node, FlowRecorder(node.client, FlowHistory(path), node.tables), end_s)
             lose_a_node(node)
+            node.client.certificates = [Authority(Path(place) / "ca").tls("n1")]
             with patch("time.time", lambda: end_s):  # independent of how long the simulation took
                 yield node
 

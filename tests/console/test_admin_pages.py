@@ -117,7 +117,7 @@ async def test_membership_changes_work_and_are_audited() -> None:
     async with visited() as visitor:
         page = await visitor.get("/cluster")
         assert "safe to stop no" in page.text
-        assert "disk 87 GiB free 412 MiB used memory 164 MiB" in page.text
+        assert "disk used 412 MiB disk free 87 GiB memory 164 MiB" in page.text
         assert "Scrub started" in (await visitor.send("/cluster", page.form(do="scrub"))).text
         await visitor.send("/cluster", page.form(do="add") | {"member": "n4", "address": "127.0.0.1:9"})
         await visitor.send("/cluster", {"do": "remove", "member": "n2"})

@@ -124,8 +124,8 @@ async def test_cluster_page_shows_data_shards_and_a_healthy_ninth_node(monkeypat
     async with visited() as visitor:
         monkeypatch.setattr(visitor.node.client, "status", status)
         page = await visitor.get("/cluster")
-    assert "n4 follower state healthy data shards 2 (leader)" in page.text
-    assert "n9 learner state healthy data shards none votes not in shard 0, which has its 8 voters" in page.text
+    assert "n4 follower state healthy holds shard 2 (leader)" in page.text
+    assert "n9 learner state healthy holds no data shard votes not in shard 0, which has its 8 voters" in page.text
     assert "unhealthy" not in page.source
 
 

@@ -18,6 +18,8 @@ from trimaran.storage.settings import QueueSettings
 
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 _NOT_PLAIN_ASCII = re.compile(r"[^\x20-\x7e\t\n]")
+_FRAME = re.compile(r'([ |]*)  File ".*", line \d')
+"""A frame of a Python traceback, and the margin that it has in an exception group."""
 
 
 def visible(value: object) -> object:
@@ -104,6 +106,24 @@ def one_line(text: str) -> str:
     return " ".join(text[:400].split())[:160]
 
 
+def error_line(reason: str) -> str:
+    """Return the exception that a Python traceback ends with, or the first line of any other reason.
+
+    For a traceback that was cut off before its exception, return the last frame.
+    """
+    lines = reason.strip().splitlines() or [""]
+    for index in reversed(range(len(lines))):
+        if frame := _FRAME.match(lines[index]):
+            rest = [line.removeprefix(frame[1]) for line in lines[index:]]
+            return next((line for line in rest if line[:1].strip()), rest[0]).strip()
+    return lines[0].strip()
+
+
+def error_block(reason: str) -> str:
+    """Return a reason of several lines for preformatted display; an empty string if `error_line` has all of it."""
+    return "\n".join(reason.rstrip().splitlines()) if len(reason.strip().splitlines()) > 1 else ""
+
+
 def json_text(value: object) -> str:
     """Encode a value as JSON without escaping non-ASCII characters."""
     return json.dumps(value, ensure_ascii=False)
@@ -130,6 +150,6 @@ def version(directory: Path) -> str:
     return digest.hexdigest()[:12]
 
 
-_FILTERS = (span, age, ago, clock, number, size, one_line, json_text, amount, around)
+_FILTERS = (span, age, ago, clock, number, size, one_line, error_line, error_block, json_text, amount, around)
 FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in _FILTERS}
 """The template filters, by name."""
