@@ -56,6 +56,13 @@ class AwsState(msgspec.Struct, array_like=True, frozen=True, tag=111):
     signing_key: SigningKey | None
 
 
+class AwsStateWithSequences(AwsState, frozen=True, tag=114):
+    """The shared values from level 9 on."""
+
+    sequences_ms: int = 0
+    """When the cluster reached that level; 0 if it began there."""
+
+
 class AddSigningKey(Command[Done], frozen=True, tag=112):
     """Store a sealed key that signs SNS notifications. → `Done`."""
 

@@ -36,6 +36,7 @@ from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKe
 from trimaran.storage.operations.aws import (
     AddSigningKey,
     AwsState,
+    AwsStateWithSequences,
     CreateSigningKey,
     GetAwsState,
     ListSigningKeys,
@@ -254,6 +255,7 @@ Outcome = (
     | CurrentLevel
     | IdempotencyKeyFound
     | AwsState
+    | AwsStateWithSequences
     | SigningKeyList
     | BackupStatus
     | ShardOutcome

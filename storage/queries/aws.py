@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import SEQUENCE_NUMBERS_LEVEL, read_level
 from trimaran.storage.lookup import find_migration
-from trimaran.storage.operations.aws import AwsState, SigningKeyList
+from trimaran.storage.operations.aws import AwsState, AwsStateWithSequences, SigningKeyList
 
 
 def aws_state(state: State) -> AwsState:
     """Read the shared values. A state from store format 2 reached level 8 by its migration, without a raise."""
     raised, migration, key = state.get(keys.UPGRADE_TIME_KEY), find_migration(state), state.get(keys.SIGNING_KEY)
     upgraded_ms = keys.read_u64(raised) if raised else migration.adopted_ms if migration else 0
-    return AwsState(upgraded_ms, None if key is None else records.decode_signing_key(key))
+    signing_key = None if key is None else records.decode_signing_key(key)
+    if read_level(state) < SEQUENCE_NUMBERS_LEVEL:
+        return AwsState(upgraded_ms, signing_key)
+    reached = state.get(keys.SEQUENCE_TIME_KEY)
+    return AwsStateWithSequences(upgraded_ms, signing_key, keys.read_u64(reached) if reached else 0)
 
 
 def signing_keys(state: State) -> SigningKeyList:

@@ -57,6 +57,7 @@ types may not, because stores of older releases are decoded with them.
     M                    -          the cluster membership, owned by the Raft engine (`cluster.raft.membership`)
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
+    Vs                   u64        when an existing cluster was raised to level 9
     Vb                   LastBackup the newest restore point that a backup process has reported
     Vr                   Restore    present only in a cluster that was restored from a backup
     Vm                   ShardMap   only in shard 0, once a change of the shards has been requested

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import UPGRADES_LEVEL, read_level
+from trimaran.storage.levels import SEQUENCE_NUMBERS_LEVEL, UPGRADES_LEVEL, read_level
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.levels import AdoptMigration, CurrentLevel, RaiseLevel
@@ -21,6 +21,8 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
         # A new cluster has applied no entry yet.
         if level < UPGRADES_LEVEL and work.state.get(keys.SHARD_KEY) is not None:
             work.state.put(keys.UPGRADE_TIME_KEY, keys.u64(work.now_ms))
+        if level < SEQUENCE_NUMBERS_LEVEL <= operation.level and work.state.get(keys.SHARD_KEY) is not None:
+            work.state.put(keys.SEQUENCE_TIME_KEY, keys.u64(work.now_ms))
         level = operation.level
         work.state.put(keys.LEVEL_KEY, keys.u32(level))
         work.is_upgrade = True
