@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter, validators
 
 from trimaran.api.input.text import nonblank_lines
 from trimaran.api.responses import DeliveredOut, ReceivedOut, ResultsOut, SentOut
+from trimaran.cli.terminal.body_file import BodyFile
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_file, read_text
-from trimaran.cli.terminal.messages import as_message, read_attribute, read_body, show_message
+from trimaran.cli.terminal.file_sender import FileSender
+from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
+from trimaran.cli.terminal.messages import as_message, describe_sent, read_attribute, read_body, show_message
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
     Duration,
@@ -27,10 +28,7 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     printable,
 )
-from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
-
-BATCH_BYTES_MAX = OPERATION_BYTES_MAX // 4
-"""Maximum bytes of bodies in one request. It is a quarter of the limit, because JSON escapes enlarge them."""
+from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 WAIT_MS_MAX = 20_000
 """The longest long poll that a node allows. A longer --wait polls again."""
@@ -56,6 +54,10 @@ def send(
     encoding: Annotated[
         str, Parameter(help="Encoding of --file, such as cp1252. binary sends every line unchanged.")
     ] = "",
+    from_line: Annotated[
+        int | None,
+        Parameter(validator=validators.Number(gte=1), help="Start at this line of --file, to continue a stopped send."),
+    ] = None,
     attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
     delay: Annotated[Duration | None, Parameter(help="Deliver after this delay: 30s, 5m, 12h, 7d.")] = None,
     at: Annotated[str | None, Parameter(help="Deliver at this time: 2030-01-31T08:00:00Z.")] = None,
@@ -70,7 +72,8 @@ def send(
 ) -> int:
     """Send a message, or a file of them. The options apply to every message.
 
-    When it returns, the messages are on the disks of a majority of the replicas.
+    When it returns, the messages are on the disks of a majority of the replicas. A file is checked before any of it is
+    sent. If the command still stops halfway, it says which lines were stored.
 
     ```
     trimaran send orders "one sloop, two oars"
@@ -87,10 +90,8 @@ def send(
     """
     if (body is None) == (file is None):
         raise UsageError("give either a body (- for standard input) or --file")
-    bodies = _read_bodies(file, encoding) if file is not None else [read_body(body or "")]
-    if not bodies:
-        print_stderr(f"{file} is empty: nothing was sent")
-        return Exit.DONE
+    if file is None and from_line is not None:
+        raise UsageError("--from-line needs --file")
     given = {
         "attributes": dict(read_attribute(text) for text in attribute) or None,
         "delay_ms": delay,
@@ -103,16 +104,12 @@ def send(
         "dedup_id": dedup_id,
     }
     options = {name: value for name, value in given.items() if value is not None}
-    client, sent = Client(url), 0
-    for batch in _batches(bodies):
-        messages = [as_message(item) | options for item in batch]
-        response = client.request("POST", path_of("queue", queue, "messages"), {"messages": messages}, returns=SentOut)
-        sent += len(response["messages"])
-        for message in response["messages"] if json else ():
-            print_json(message)
-    if not json:
-        what = f"message {response['messages'][0]['message_id']}" if sent == 1 else f"{sent:,} messages"
-        print_line(f"sent {what} to {printable(queue)}")
+    if file is not None:
+        FileSender(url, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
+        return Exit.DONE
+    request = {"messages": [as_message(read_body(body or "")) | options]}
+    (sent,) = Client(url).request("POST", path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
+    print_json(sent) if json else print_line(describe_sent(sent, queue))
     return Exit.DONE
 
 
@@ -276,27 +273,6 @@ def _settle(
     if receipts and not json and not quiet:
         print_line(f"{done} {settled:,} of {settled + failed:,}")
     return Exit.FAILED if failed else Exit.DONE
-
-
-def _read_bodies(file: Path, encoding: str) -> list[bytes]:
-    """Read a body from each line. The whole file is decoded first, so that a bad line leaves nothing half sent."""
-    if encoding == "binary":
-        data = read_file(file)
-        return [line.removesuffix(b"\r") for line in data.removesuffix(b"\n").split(b"\n")] if data else []
-    remedy = "Nothing was sent. Save it as UTF-8, or add --encoding cp1252 (or another), or --encoding binary"
-    return [line.encode() for line in nonblank_lines(read_text(file, encoding, remedy))]
-
-
-def _batches(bodies: list[bytes]) -> Iterable[list[bytes]]:
-    batch: list[bytes] = []
-    size = 0
-    for body in bodies:
-        if batch and (len(batch) == BATCH_MESSAGES_MAX or size + len(body) > BATCH_BYTES_MAX):
-            yield batch
-            batch, size = [], 0
-        batch.append(body)
-        size += len(body)
-    yield batch
 
 
 def _show(message: DeliveredOut, *, with_receipt: bool) -> None:

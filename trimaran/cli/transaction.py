@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import json as json_module
 from typing import Annotated
 
+import msgspec
 from cyclopts import Parameter
 
+from trimaran.api.input.json_errors import syntax_error
 from trimaran.api.responses import CommittedOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.files import UserPath, read_text
+from trimaran.cli.terminal.files import UserPath, file_name, read_text
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, printable
 
 
@@ -32,10 +33,14 @@ def transaction(
 
     Exit code 1: a step failed, for example because of a stale receipt, and nothing was changed.
     """
+    data = read_text(file).encode()
     try:
-        steps = json_module.loads(read_text(file))
-    except ValueError as error:
-        raise UsageError(f"{file} is not JSON: {error}") from error
+        steps = msgspec.json.decode(data, type=msgspec.Raw)  # decoding the values would round numbers
+    except msgspec.DecodeError as error:
+        cause = syntax_error(data, error) if data.strip() else "it is empty"
+        raise UsageError(f"{file_name(file)} is not JSON: {cause}") from None
+    except RecursionError:
+        raise UsageError(f"{file_name(file)} is nested too deeply: use fewer levels of objects and arrays") from None
     response = Client(url).request("POST", "/v1/transactions", steps, returns=CommittedOut)
     if json:
         print_json(response)
@@ -44,5 +49,7 @@ def transaction(
         if response[name]:
             print_line(f"{name} {response[name]:,}")
     for sent in response["sends"]:
-        print_line(f"sent {len(sent['messages']):,} to {printable(sent['queue'])}")
+        duplicates = sum("duplicate" in message for message in sent["messages"])
+        skipped = f", and skipped {duplicates:,} as duplicates" if duplicates else ""
+        print_line(f"sent {len(sent['messages']) - duplicates:,} to {printable(sent['queue'])}{skipped}")
     return Exit.DONE

@@ -21,6 +21,11 @@ class Unavailable(CommandError):
 
     code = Exit.UNAVAILABLE
 
+    def __init__(self, message: str, *, is_unknown: bool = False) -> None:
+        super().__init__(message)
+        self.is_unknown = is_unknown
+        """Whether the request may have taken effect."""
+
 
 REMEDIES = {
     "queue-not-found": "Create it: trimaran queues create {name}",
@@ -40,13 +45,17 @@ class Refused(CommandError):
         slug = str(problem.get("type", "")).rpartition(":")[2]
         if slug in REMEDIES:
             name = printable(unquote("".join(path.partition("?")[0].split("/")[3:4])))
+            if is_step := slug == "queue-not-found" and {"queue", "field"} <= problem.keys():
+                name = printable(problem["queue"])
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
             if slug.endswith("-not-found"):
-                problem["detail"] = name
+                problem["detail"] = f"{name}, in {problem['field']}" if is_step else name
         super().__init__(explain(status, problem))
         self.status = status
         self.problem = problem
         self.slug = slug
+        self.is_unknown = status == 500
+        """Whether the request may have taken effect."""
 
 
 def explain(status: int, problem: dict[str, Any]) -> str:
@@ -62,7 +71,7 @@ def explain(status: int, problem: dict[str, Any]) -> str:
 class Client:
     """A client for one or more nodes. It tries the node that responded last first."""
 
-    def __init__(self, urls: str) -> None:
+    def __init__(self, urls: str, *, retry_timeout_s: float = 0) -> None:
         """`urls`: one or more, comma-separated. Raises `UsageError`."""
         # imported late, since aiohttp is slow to load and --help does not need it
         from trimaran.client.nodes import Nodes
@@ -73,7 +82,9 @@ class Client:
         if authority := ca_file():
             tls_context()  # fail early, with a clear error, if the file is unusable
         try:
-            self._nodes = Nodes(urls, saved_key(), str(authority or ""), retry_timeout_s=0, media_type=JSON)
+            self._nodes = Nodes(
+                urls, saved_key(), str(authority or ""), retry_timeout_s=retry_timeout_s, media_type=JSON
+            )
         except ValueError as error:
             raise UsageError(f"--url {error}") from error
         self.urls = self._nodes.urls
@@ -101,7 +112,8 @@ class Client:
         except errors.APIError as refused:
             raise Refused(refused.status, refused.problem, path) from refused
         except errors.Unavailable as error:
-            raise Unavailable("\n".join(f"{url}: {reason}" for url, reason in error.failures.items())) from error
+            reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())
+            raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error
         except errors.Unencodable as error:
             raise UsageError(str(error)) from error
 

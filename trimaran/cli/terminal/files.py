@@ -29,7 +29,7 @@ def read_file(file: Path) -> bytes:
     try:
         return sys.stdin.buffer.read() if file == STANDARD_INPUT else file.read_bytes()
     except OSError as error:
-        raise UsageError(f"{_name(file)} cannot be read: {error.strerror}") from error
+        raise UsageError(f"{file_name(file)} cannot be read: {error.strerror}") from error
 
 
 def read_text(file: Path, encoding: str = "", remedy: str = "Save it as UTF-8") -> str:
@@ -37,8 +37,9 @@ def read_text(file: Path, encoding: str = "", remedy: str = "Save it as UTF-8") 
     try:
         return decode_text(read_file(file), encoding)
     except ValueError as error:
-        raise UsageError(f"{_name(file)}: {error}. {remedy}") from None
+        raise UsageError(f"{file_name(file)}: {error}. {remedy}") from None
 
 
-def _name(file: Path) -> str:
+def file_name(file: Path) -> str:
+    """Return the name of a file for use in messages."""
     return "standard input" if file == STANDARD_INPUT else printable(str(file))

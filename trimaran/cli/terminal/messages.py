@@ -6,7 +6,7 @@ import base64
 import sys
 from typing import Any
 
-from trimaran.api.responses import DeliveredOut, ListedOut
+from trimaran.api.responses import DeliveredOut, ListedOut, SentMessageOut
 from trimaran.cli.terminal.output import UsageError, print_line, printable
 
 
@@ -29,6 +29,13 @@ def as_message(body: bytes) -> dict[str, Any]:
         return {"body": body.decode()}
     except UnicodeDecodeError:
         return {"body_base64": base64.b64encode(body).decode()}
+
+
+def describe_sent(message: SentMessageOut, queue: str) -> str:
+    """Say whether a message was stored, and under which id."""
+    if message.get("duplicate"):
+        return f"skipped a duplicate of message {message['message_id']} in {printable(queue)}"
+    return f"sent message {message['message_id']} to {printable(queue)}"
 
 
 def show_message(message: ListedOut | DeliveredOut) -> None:

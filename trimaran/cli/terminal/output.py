@@ -44,6 +44,7 @@ class Exit(IntEnum):
     USAGE = 2
     NOTHING_RECEIVED = 3
     UNAVAILABLE = 4
+    DIFFERENT = 5
     INTERRUPTED = 130
 
 
@@ -92,8 +93,11 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, num
 
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
     cells = [[_cell(value) for value in row] for row in rows]
+    console = Console(markup=False, highlight=False, emoji=False)
+    # A file or a pipe has no width, and `grep` needs each row on one line.
+    if not sys.stdout.isatty():
+        console.size = (sys.maxsize, console.height)
     # The first column has names or ids, which are hard to copy if they are folded.
-    console = Console(markup=False, highlight=False)
     name_max = max(UNFOLDED_NAME_MAX, console.width - FOLDED_COLUMN_WIDTH * (len(columns) - 1))
     has_short_names = all(len(row[0]) <= name_max for row in cells)
     for position, column in enumerate(columns):
@@ -120,7 +124,7 @@ def _cell(value: object) -> str:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return f"{value:,}" if isinstance(value, int) else printable(str(value))
+    return f"{value:,}" if isinstance(value, int) else printable(str(value)).expandtabs()
 
 
 def printable(text: str) -> str:

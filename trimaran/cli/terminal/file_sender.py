@@ -1,0 +1,153 @@
+"""Sends the lines of a file in batches, and reports how far it got."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from trimaran.api.responses import QueueOut, SentOut
+from trimaran.cli.terminal.body_file import BodyFile, Line
+from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
+from trimaran.cli.terminal.messages import as_message, describe_sent
+from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
+
+BATCH_BYTES_MAX = OPERATION_BYTES_MAX // 8
+"""Maximum bytes of bodies and options in one request. JSON escapes can enlarge them sixfold."""
+RETRY_TIMEOUT_S = 30.0
+"""How long a batch is retried under its idempotency key, to outlast a restart or a request quota."""
+PROGRESS_LINES = 100_000
+
+
+class _Progress(NamedTuple):
+    """The confirmed part of the file. It is replaced as a whole, so that an interrupt finds it consistent."""
+
+    stored: int = 0
+    duplicates: int = 0
+    last_line: int = 0
+
+
+class FileSender:
+    """One run of `send --file`. `options` apply to every message."""
+
+    def __init__(self, url: str, queue: str, file: BodyFile, options: dict[str, Any], *, json: bool) -> None:
+        self._url, self._queue, self._file, self._options, self._json = url, queue, file, options, json
+        self._count = sum(1 for _ in file)
+        self._progress, self._in_flight = _Progress(), list[Line]()
+        self._may_split = False
+        """Whether a batch that does not fit is halved. Otherwise a queue smaller than a batch would take nothing."""
+
+    def run(self) -> None:
+        """Check the file, and send it. Raises `CommandError`, whose message says how to continue."""
+        if not self._count:
+            rest = f" from line {self._file.first_line} on" if self._file.first_line > 1 else ""
+            print_stderr(f"{self._file.name} is empty{rest}: nothing was sent")
+            return
+        with closing(Client(self._url)) as client:
+            info = client.request("GET", path_of("queue", self._queue), returns=QueueOut)
+        self._check(info)
+        try:
+            with closing(Client(self._url, retry_timeout_s=RETRY_TIMEOUT_S)) as client:
+                for batch in self._batches():
+                    self._may_split = len(batch) < self._count and info["settings"]["overflow"] == "reject"
+                    self._send(client, batch)
+        except (Refused, Unavailable) as error:
+            error.args = (f"{error}\n{self._report(is_unknown=error.is_unknown)}",)
+            raise
+        except KeyboardInterrupt:
+            print_stderr(self._report(is_unknown=True))
+            raise
+        except OSError as error:
+            raise CommandError(f"the output cannot be written: {error.strerror}\n{self._report()}") from error
+        if not self._json and self._count > 1:
+            print_line(self._summary())
+
+    def _check(self, info: QueueOut) -> None:
+        """Raise `CommandError` if the queue would refuse a line, or keep only the first."""
+        settings, options, name = info["settings"], self._options, self._file.name
+        is_one_id = options.get("dedup_id") and settings["dedup_window_ms"]
+        if self._count > 1 and (is_one_id or ("key" in options and "unique" in options)):
+            flag = "--dedup-id" if is_one_id else "--unique"
+            raise UsageError(
+                f"{flag} would make every line of {name} a duplicate of the first. Nothing was sent. "
+                "Omit it; to skip repeated lines, give the queue dedup_by=content and a dedup_window_ms"
+            )
+        limit = settings["body_bytes_max"]
+        too_large = (line for line in self._file if len(line.body) > limit)
+        if first := next(too_large, None):
+            others = sum(1 for _ in too_large)
+            raise CommandError(
+                f"{name}: line {first.number} has {len(first.body):,} bytes, and body_bytes_max is {limit:,}"
+                + (f" ({others + 1:,} lines exceed it)" if others else "")
+                + ". Nothing was sent. Shorten the line, or raise that queue setting"
+            )
+        held = info["backlog"] + info["delayed"] + info["dead"]
+        if 0 < settings["messages_max"] < held + self._count:
+            print_stderr(
+                f"warning: the queue has space for {max(0, settings['messages_max'] - held):,} of {self._count:,} "
+                f"messages now, and its overflow is {settings['overflow']}"
+            )
+
+    def _batches(self) -> Iterator[list[Line]]:
+        batch: list[Line] = []
+        size, option_bytes = 0, len(str(self._options))
+        for line in self._file:
+            if batch and (len(batch) == BATCH_MESSAGES_MAX or size + len(line.body) > BATCH_BYTES_MAX):
+                yield batch
+                batch, size = [], 0
+            batch.append(line)
+            size += len(line.body) + option_bytes
+        yield batch
+
+    def _send(self, client: Client, batch: list[Line]) -> None:
+        request = {"messages": [as_message(line.body) | self._options for line in batch]}
+        self._in_flight = batch
+        try:
+            response = client.request("POST", path_of("queue", self._queue, "messages"), request, returns=SentOut)
+        except Refused as error:
+            if len(batch) == 1 or not (error.slug == "too-large" or (error.slug == "queue-full" and self._may_split)):
+                raise
+            self._send(client, batch[: len(batch) // 2])
+            self._send(client, batch[len(batch) // 2 :])
+            return
+        before, duplicates = self._progress, sum("duplicate" in each for each in response["messages"])
+        stored = before.stored + len(batch) - duplicates
+        self._progress = _Progress(stored, before.duplicates + duplicates, batch[-1].number)
+        if self._json:
+            _print_results(response)
+        elif self._count == 1:
+            print_line(describe_sent(response["messages"][0], self._queue))
+        if sys.stderr.isatty() and batch[-1].number // PROGRESS_LINES > before.last_line // PROGRESS_LINES:
+            print_stderr(f"{stored + self._progress.duplicates:,} of {self._count:,} lines")
+
+    def _summary(self) -> str:
+        stored, duplicates, _ = self._progress
+        skipped = f", and skipped {duplicates:,} duplicate{'s' * (duplicates != 1)}" if duplicates else ""
+        return f"sent {stored:,} message{'s' * (stored != 1)} to {printable(self._queue)}{skipped}"
+
+    def _report(self, *, is_unknown: bool = False) -> str:
+        """Say which lines were stored, and how to send the others."""
+        last, batch = self._progress.last_line, self._in_flight
+        done = f"Up to line {last} of {self._file.name}: {self._summary()}.\n" if last else ""
+        if is_unknown and batch and batch[0].number > last:
+            first, end = batch[0].number, batch[-1].number
+            return (
+                f"{done}Lines {first} to {end} were not confirmed: either all of them were stored, or none.\n"
+                f"To continue, repeat the command with --from-line {first}, which may duplicate them, "
+                f"or with --from-line {end + 1} if they have arrived."
+            )
+        if not last:
+            return "Nothing was sent."
+        return f"{done}No later line was stored. To continue, repeat the command with --from-line {last + 1}."
+
+
+def _print_results(response: SentOut) -> None:
+    try:
+        for message in response["messages"]:
+            print_json(message)
+        sys.stdout.flush()
+    except BrokenPipeError:  # A reader such as `head` has seen enough, but the rest of the file must still be sent.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
