@@ -15,6 +15,7 @@ import django
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
+from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.django_api import TASKS as TASKS
 from trimaran.adapters.django_api import BaseTaskBackend, base, signals, tasks
 from trimaran.adapters.django_app import OPTIONS_ATTRIBUTE, PLAIN, TIMED, shared_app
@@ -27,6 +28,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.retries import Backoff, RetryOn
 
 F = TypeVar("F", bound=Callable[..., Any])
+RESULT_ID_CHARACTERS_MAX = 63
 
 
 def task_options(
@@ -84,11 +86,14 @@ class TrimaranBackend(BaseTaskBackend):
         options["attributes"] = {ATTRIBUTE: json.dumps(facts)}
         result = to_result(self, facts | {"args": list(args), "kwargs": dict(kwargs)}, "", "READY", task)
         sender = self.app.tasks[PLAIN if self.app.register(task).timeout_s is None else TIMED]
-        call = json.loads(json.dumps([task.module_path, result.args, result.kwargs]))  # Keys become text.
+        encoded = json.dumps([task.module_path, result.args, result.kwargs])  # Keys become text.
+        call = json.loads(encoded, parse_constant=_refuse_constant)
         queue, outbox = sanitize_name(task.queue_name), self.options.get("OUTBOX")
         with_options = sender.using(queue=queue, **options)
         job = Outbox(outbox).enqueue(with_options.bind(*call)) if outbox else with_options.enqueue(*call)
         object.__setattr__(result, "id", f"{queue}:{job.id}")
+        if len(result.id) > RESULT_ID_CHARACTERS_MAX:
+            warn_once(f"The result ids of queue {queue} exceed Django's limit of 63 characters. Shorten its name.")
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -100,6 +105,10 @@ class TrimaranBackend(BaseTaskBackend):
         """Return the current `TaskResult` of a task. Raises `TaskResultDoesNotExist` if the id is unknown."""
         record, status = fetch(self.app.client, str(result_id), self.options.get("OUTBOX"))
         return to_result(self, record, result_id, status)
+
+
+def _refuse_constant(name: str) -> None:
+    raise TypeError(f"an argument is {name}, which JSON cannot represent: pass None or a string")
 
 
 def __getattr__(alias: str) -> App:

@@ -212,8 +212,16 @@ class Channel(Topology):
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
-        action = AsyncMessage.nack if requeue else AsyncMessage.dead_letter
-        self._settle(delivery_tag, lambda message: action(message, "rejected")).result()
+        self._settle(delivery_tag, (lambda message: message.nack("rejected")) if requeue else self._reject).result()
+
+    async def _reject(self, message: AsyncMessage[str]) -> None:
+        """Dead-letter a message. If it would use up a `max_length` as a dead message, discard it, as RabbitMQ does."""
+        discards = False
+        if message.queue.name in self._bounded:
+            with suppress(TrimaranError):
+                settings = (await self._client.queue(message.queue.name).core.info())["settings"]
+                discards = (settings["messages_max"] or settings["bytes_max"]) and not settings["dead_letter_queue"]
+        await (message.ack("rejected") if discards else message.dead_letter("rejected"))
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Release all unsettled messages."""

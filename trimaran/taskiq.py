@@ -6,20 +6,25 @@ The cluster holds delayed tasks and stores results, so no other service is neede
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
-from weakref import WeakValueDictionary
+from urllib.parse import quote
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, TaskiqResult
+from taskiq.depends.progress_tracker import TaskProgress
 
+from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
 from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, Unavailable
+from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options
@@ -128,12 +133,37 @@ class TrimaranResults(AsyncResultBackend[Any]):
     """The broker's default result backend, which stores each result as the note of an ack.
 
     That is normally the ack of the task's message. If the task was acked earlier, the result passes through a second
-    queue, `NAME-results`, under the task's id.
+    queue, `NAME-results`, under the task's id. Progress is the member `progress` of the note of the task's message.
     """
 
     def __init__(self, broker: TrimaranBroker) -> None:
         self._broker = broker
         self._late: AsyncQueue[str] = broker.client.queue(sanitize_name(f"{broker.queue.name}-results"), str)
+        self._progress: WeakKeyDictionary[AsyncMessage[Any], str] = WeakKeyDictionary()
+        """The latest progress of each running task, as JSON."""
+
+    async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
+        """Store the progress of a task that this process is running. A failure is logged, and the task continues."""
+        message = self._broker.in_flight.get(task_id)
+        if message is None or not message.is_held:
+            warn_once("A task's progress is stored only by its worker, and before its ack: use ack_type when_saved.")
+            return
+        try:
+            encoded = progress.model_dump_json()
+            await message.note(to_note(f'{{"progress":{encoded}}}'.encode()))
+            self._progress[message] = encoded
+        except (ValueError, TrimaranError) as error:
+            log.warning("task %s: its progress was not stored: %s", task_id, error)
+
+    async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:
+        """Return the latest progress of a task, or None if it has reported none."""
+        path = f"{self._broker.queue.path}/await?key={quote(task_id, safe='')}"
+        try:
+            status = await self._broker.client.request("GET", path)
+        except NotFound:
+            return None
+        progress = json.loads(status.get("note", "{}")).get("progress")
+        return None if progress is None else TaskProgress[Any].model_validate(progress)
 
     async def set_result(self, task_id: str, result: TaskiqResult[Any]) -> None:
         """Attach the result to the task's message, to be stored by its ack. If that has been sent, store it now."""
@@ -145,6 +175,9 @@ class TrimaranResults(AsyncResultBackend[Any]):
             note = _failure(error, result.execution_time).model_dump_json()
         message = self._broker.in_flight.get(task_id)
         if message is not None and (message.is_held or message.is_lost):
+            if progress := self._progress.get(message):
+                with suppress(ValueError):  # If both do not fit, the result takes precedence.
+                    note = to_note(f'{note[:-1]},"progress":{progress}}}'.encode())
             message.result = note
         else:
             await self._store_late(task_id, note)
@@ -188,6 +221,8 @@ class TrimaranResults(AsyncResultBackend[Any]):
                 if queue is not self._late:  # A key for the task queue alone is enough unless tasks are acked early.
                     raise
                 continue
+            if status.get("note", "").startswith('{"progress":'):  # It has no result.
+                del status["note"]
             if "note" in status or status["state"] == "dead" or status["fate"]["event"] not in ("acked", "forgotten"):
                 return status
         return None

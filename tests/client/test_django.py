@@ -74,11 +74,12 @@ for wrong in ("nonsense", "default:999", "default:0", "../cluster?:1"):
         raise SystemExit("there is no such result")
     except exceptions.TaskResultDoesNotExist:
         pass
-try:
-    greet.enqueue(object())
-    raise SystemExit("it has no form in JSON")
-except TypeError:
-    pass
+for argument in (object(), float("inf"), [float("nan")]):
+    try:
+        greet.enqueue(argument)
+        raise SystemExit("it has no form in JSON")
+    except TypeError:
+        pass
 loop.call_soon_threadsafe(worker.stop)
 running.join()
 """

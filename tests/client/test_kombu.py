@@ -409,3 +409,14 @@ def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
         assert scenario.states("long") == ["leased", "leased"]
         assert [each["attempts"] for each in cluster.queue("long").peek()] == [1, 1]
     held.ack()
+
+
+@pytest.mark.parametrize("dead_letters", [{}, {"dead_letter_queue": "dead"}])
+def test_kombu_rejected_messages_do_not_use_up_max_length(scenario, dead_letters):
+    scenario.client.queue("dead").create()
+    queue = Queue("q", max_length=2, queue_arguments=dead_letters)(scenario.connection.default_channel)
+    queue.declare()
+    for number in range(3):
+        Producer(scenario.connection).publish(number, routing_key="q")
+        queue.get().reject()
+    assert (scenario.states("q"), len(scenario.states("dead"))) == ([], 3 if dead_letters else 0)

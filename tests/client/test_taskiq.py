@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from taskiq import Context, SimpleRetryMiddleware, TaskiqDepends, TaskiqResult
 from taskiq.api import run_receiver_task
+from taskiq.depends.progress_tracker import ProgressTracker
 from taskiq.serializers import PickleSerializer
 
 from tests.client.pages import open_shop
@@ -158,3 +159,26 @@ async def test_taskiq_worker_uses_the_lease_of_its_queue(client):
     assert [item["state"] for item in await broker.queue.peek()] == ["leased"]
     await listener.aclose()
     await broker.shutdown()
+
+
+@pytest.mark.parametrize("ack_type", ["when_saved", "when_executed"])
+async def test_taskiq_progress_is_readable_during_and_after_the_task(client, ack_type):
+    broker, reported, seen = TrimaranBroker(client.url), asyncio.Event(), asyncio.Event()
+
+    @broker.task(ack_type=ack_type)
+    async def row(tracker: ProgressTracker[int] = TaskiqDepends()) -> str:  # noqa: B008
+        await tracker.set_progress("ROWING", 50)
+        reported.set()
+        await seen.wait()
+        await tracker.set_progress("MOORED")
+        return "done"
+
+    async with worker(broker), asyncio.timeout(30):
+        task = await row.kiq()
+        await reported.wait()
+        during = await task.get_progress()
+        seen.set()
+        assert dict(during) == {"state": "ROWING", "meta": 50}
+        assert (await task.wait_result(check_interval=POLL_S)).return_value == "done"
+        assert dict(await task.get_progress()) == {"state": "MOORED", "meta": 50}
+        assert await broker.result_backend.get_progress("unknown") is None

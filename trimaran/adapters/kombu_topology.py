@@ -52,6 +52,8 @@ class Topology(virtual.Channel):
         """Queues that are deleted when their consumer is cancelled."""
         self._expiring: dict[str, dict[str, Any]] = {}
         """The settings of the declared queues that the cluster deletes when they are unused."""
+        self._bounded: set[str] = set()
+        """The cluster's names of the queues that were declared with a maximum length."""
         self._renewed_s: dict[str, float] = {}
         self._infos: dict[str, dict[str, Any]] = {}
 
@@ -88,6 +90,8 @@ class Topology(virtual.Channel):
             return queue_declare_ok_t(queue, ready, 0)
         if ready and exclusive and queue not in self.connection.exclusive_queues:
             ready -= self._purge(queue)  # Discard the messages of a previous owner that died.
+        if arguments and (arguments.get("x-max-length") or arguments.get("x-max-length-bytes")):
+            self._bounded.add(self._queue(queue).name)
         if EXPIRY in settings:
             self._expiring[queue] = settings
         if exclusive or auto_delete:
@@ -140,6 +144,7 @@ class Topology(virtual.Channel):
         _DELETE_AT_EXIT.pop((os.getpid(), self._queue(queue).name), None)
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
+        self._bounded.discard(self._queue(queue).name)
         for known in (self._expiring, self._renewed_s, self._infos):
             known.pop(queue, None)
 
