@@ -9,9 +9,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.sockets import Listener
-from trimaran.cluster.network.tls import TlsError, WatchedCertificates, load_certificate
+from trimaran.cluster.network.tls import Tls, TlsError, WatchedCertificates, load_certificate
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 HANDSHAKES_MAX = 256
 """Most concurrent TLS handshakes. Each may use a 256 KiB read buffer, 64 MiB in total. A legitimate handshake takes a
@@ -27,25 +32,39 @@ class Certificate(WatchedCertificates):
     expired = "clients refuse it"
 
     def __init__(self, cert: str, key: str, wall_s: Callable[[], float] = time.time) -> None:
+        self._node: Tls | None = None
+        self._is_serving = False
         self._hosts: set[str] = set()
         self._lost_hosts: dict[str, float] = {}
         """Host names that a replacement of the certificate has dropped, and when."""
         super().__init__((cert, key), "replace the files: no restart is needed", wall_s)
+        self._is_serving = True
+
+    def check_like_node(self, node: Tls) -> None:
+        """Make replacements pass the checks between nodes too, whenever `node` has the same certificate file."""
+        self._node = node
+        if node.presents(self._paths[0]):
+            self.remedy = node.remedy  # equal problems are listed once
 
     def _load(self) -> float:
         from cryptography import x509  # slow to import
 
         cert, key = self._paths
+        if self._node is not None and self._node.presents(cert):
+            self._node.check_files()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["http/1.1"])
         load_certificate(context, cert, key)
         try:
-            first = x509.load_pem_x509_certificates(Path(cert).read_bytes())[0]
-        except (OSError, ValueError) as error:  # the file may be in the middle of being replaced
+            first, *chain = x509.load_pem_x509_certificates(as_ascii(Path(cert).read_bytes()))
+            listed = [each.value for each in first.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
+        except (OSError, ValueError, x509.DuplicateExtension) as error:  # it may be in the middle of being replaced
             raise TlsError(f"{cert} cannot be read: {error}") from error
+        # At startup there is no better certificate to keep, and the cluster needs the node's vote.
+        if self._is_serving and (defect := _find_defect(first, chain, self._wall_s())):
+            raise TlsError(f"{cert} {defect}")
         self._context = context
-        listed = [each.value for each in first.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
         hosts = {str(name.value) for names in listed for name in names}
         lost = self._lost_hosts | dict.fromkeys(self._hosts, self._wall_s())
         self._hosts, self._lost_hosts = hosts, {host: at_s for host, at_s in lost.items() if host not in hosts}
@@ -63,6 +82,23 @@ class Certificate(WatchedCertificates):
         """Return the TLS context for a new connection. Existing connections keep their certificate."""
         self.refresh()
         return self._context
+
+
+def _find_defect(certificate: x509.Certificate, chain: list[x509.Certificate], now_s: float) -> str | None:
+    """Return why clients would refuse a certificate whichever CAs they trust, or None."""
+    from cryptography import x509
+
+    if certificate.not_valid_after_utc.timestamp() <= now_s:
+        return f"has expired on {certificate.not_valid_after_utc:%Y-%m-%d}"
+    if certificate.not_valid_before_utc.timestamp() > now_s:
+        return f"is not valid before {certificate.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC"
+    issuers = [each for each in chain if each.subject == certificate.issuer]
+    if issuers and all(each.not_valid_after_utc.timestamp() <= now_s for each in issuers):
+        return "includes an expired certificate of its issuer"
+    for each in certificate.extensions:
+        if isinstance(each.value, x509.ExtendedKeyUsage) and x509.OID_SERVER_AUTH not in each.value:
+            return "does not allow server authentication"
+    return None
 
 
 class HttpsPort(Listener):

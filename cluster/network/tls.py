@@ -13,13 +13,15 @@ import os
 import ssl
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 import msgspec
 import structlog
 
+from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.key_password import find_passwords
 
 EXPIRES_SOON_S = 30 * 86400.0
@@ -68,7 +70,7 @@ class WatchedCertificates(ABC):
         self._paths, self.remedy, self._wall_s = paths, remedy, wall_s
         self._reminded_s: float | None = None
         self._cause = ""
-        self._seen = self._state()
+        self._seen, self._tried_s = self._state(), wall_s()
         self._expires_s = self._load()
         self._check_key()
 
@@ -79,14 +81,16 @@ class WatchedCertificates(ABC):
     def refresh(self) -> None:
         """Reload the files if they have changed, and log the result. Warn if the certificate expires soon."""
         seen = self._state()
-        if seen != self._seen:
-            # Files are replaced one at a time, so a mismatch may be temporary. The next change triggers a retry.
-            self._seen = seen
+        has_changed = seen != self._seen
+        # Rejected files can become usable without a change: their validity begins, or their owner is corrected.
+        if has_changed or (self._cause and abs(self._wall_s() - self._tried_s) >= REFRESH_S):
+            self._seen, self._tried_s = seen, self._wall_s()
             try:
                 self._expires_s = self._load()
             except TlsError as error:
+                if has_changed or str(error) != self._cause:
+                    _log.error("new certificates cannot be used, the old ones stay in use", cause=str(error))
                 self._cause = str(error)
-                _log.error("new certificates cannot be used, the old ones stay in use", cause=self._cause)
             else:
                 self._reminded_s, self._cause = None, ""
                 _log.info("certificates reloaded", cert=self._paths[0], expires=_date(self._expires_s))
@@ -151,6 +155,14 @@ class Tls(WatchedCertificates):
         self._loaded = _load(self._files, self._node)
         return self._loaded.expires_s
 
+    def presents(self, cert: str) -> bool:
+        """Whether a path leads to this node's certificate file."""
+        return os.path.realpath(cert) == os.path.realpath(self._files.cert)
+
+    def check_files(self) -> None:
+        """Raise `TlsError` if other nodes would reject the files as they are now."""
+        _load(self._files, self._node)
+
     def server_context(self) -> ssl.SSLContext:
         """Return the context for an inbound connection."""
         self.refresh()
@@ -202,7 +214,8 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
     context.check_hostname = False  # nodes are identified by name, not by address: see `certified_name`
     context.verify_mode = ssl.CERT_REQUIRED
     try:
-        context.load_verify_locations(files.ca)
+        with _as_pem(files.ca) as ca:
+            context.load_verify_locations(ca)
     except ssl.SSLError as error:
         raise TlsError(f"{files.ca} holds no certificate in PEM form") from error
     except OSError as error:
@@ -221,21 +234,36 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
 
 def load_certificate(context: ssl.SSLContext, cert: str, key: str, if_locked: str = _HAS_PASSWORD) -> None:
     """Load a certificate and its key into `context`. `if_locked` describes an encrypted key. Raises `TlsError`."""
-    for path in (cert, key):
-        try:
-            open(path, "rb").close()
-        except OSError as error:
-            raise TlsError(f"{path} cannot be read: {error.strerror}") from error
 
     def locked() -> NoReturn:
         raise TlsError(f"{key} {if_locked}")
 
     try:
-        context.load_cert_chain(cert, key, password=locked)
+        with _as_pem(cert) as cert_pem, _as_pem(key) as key_pem:
+            context.load_cert_chain(cert_pem, key_pem, password=locked)
     except ssl.SSLError as error:
-        if error.reason == "KEY_VALUES_MISMATCH":
+        if error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
             raise TlsError(f"{key} is not the key of the certificate in {cert}") from error
+        if error.reason in ("EE_KEY_TOO_SMALL", "CA_KEY_TOO_SMALL", "CA_MD_TOO_WEAK"):
+            raise TlsError(f"{cert} has a key or a signature that is too weak: issue a new certificate") from error
         raise TlsError(f"{cert} or {key} is not in PEM form") from error
+    except OSError as error:  # a file is in the middle of being replaced
+        raise TlsError(f"{cert} or {key} cannot be read: {error.strerror}") from error
+
+
+@contextmanager
+def _as_pem(path: str) -> Iterator[str]:
+    """Yield a path at which OpenSSL can read a file. A converted copy stays in memory, because it may be a key."""
+    try:
+        content = Path(path).read_bytes()
+    except OSError as error:
+        raise TlsError(f"{path} cannot be read: {error.strerror}") from error
+    if (converted := as_ascii(content)) == content:
+        yield path
+        return
+    with open(os.memfd_create("pem"), "wb", buffering=0) as copy:
+        copy.write(converted)
+        yield f"/proc/self/fd/{copy.fileno()}"
 
 
 def _self_test(server_context: ssl.SSLContext, client_context: ssl.SSLContext, files: TlsFiles) -> dict[str, Any]:

@@ -171,3 +171,12 @@ def test_seal_key_is_adopted_and_never_replaced(trimaran: Trimaran) -> None:
     assert Path("ca/n1/seal.key").read_bytes() == used
     Path("ca/n2/node.crt").unlink()
     assert "node.key exists" in trimaran("certs", "issue", "n2", "--dir", "ca")[2]
+
+
+def test_certs_renewal_suggests_only_new_settings(trimaran: Trimaran) -> None:
+    trimaran("certs", "init")
+    trimaran("certs", "issue", "n1")
+    output = trimaran("certs", "issue", "n1", "--replace", "--host", "box.example")[1]
+    assert ("[tls]" in output, "[https]" in output) == (False, True)
+    output = trimaran("certs", "issue", "n1", "--replace")[1]
+    assert ("[tls]" in output, "[https]" in output, "no restart is needed" in output) == (False, False, True)

@@ -24,6 +24,7 @@ import msgspec
 from trimaran import __version__
 from trimaran.client.background import CONNECTIONS
 from trimaran.client.errors import Unencodable
+from trimaran.client.pem import context_trusting
 from trimaran.client.transport.attempts import (
     CONNECT_TIMEOUT_S,
     MSGPACK,
@@ -251,7 +252,7 @@ class Nodes:
     def tls_context(self) -> ssl.SSLContext:
         """Return the TLS settings. They are created once, because loading the system's certificates is slow."""
         if self._tls is None:
-            self._tls = ssl.create_default_context(cafile=self._ca_file)
+            self._tls = context_trusting(self._ca_file)
         return self._tls
 
     async def _attempt(self, url: str, request: Request) -> Any:

@@ -34,6 +34,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.access.sealing import read as read_seal_key
+from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.key_password import derive_password
 from trimaran.node.errors import CertificateError
 from trimaran.storage.base.private_files import ensure_private_folder, write_atomically
@@ -159,7 +160,7 @@ def issue(
     try:
         if find_seal_key(directory) is None:
             make_seal_key(directory / SEAL_KEY)
-        authorities = (directory / CA_CERT).read_bytes()
+        authorities = as_ascii((directory / CA_CERT).read_bytes())
     except OSError as error:
         raise CertificateError(f"{error.filename or directory}: {error.strerror}") from error
     seal_key = _seal_key_bytes(find_seal_key(directory) or directory / SEAL_KEY)
@@ -291,7 +292,7 @@ def _authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePriva
             raise CertificateError(f"{directory / name} does not exist: create a CA with `trimaran certs init`")
     certificate = _read(directory / CA_CERT)[0]
     try:
-        key = serialization.load_pem_private_key((directory / CA_KEY).read_bytes(), None)
+        key = serialization.load_pem_private_key(as_ascii((directory / CA_KEY).read_bytes()), None)
     except OSError as error:
         raise CertificateError(f"{directory / CA_KEY} cannot be read: {error.strerror}") from error
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
@@ -350,7 +351,7 @@ def _write(directory: Path, contents: dict[str, bytes], *, public: bool = True) 
 
 def _read(path: Path) -> list[x509.Certificate]:
     try:
-        return x509.load_pem_x509_certificates(path.read_bytes())
+        return x509.load_pem_x509_certificates(as_ascii(path.read_bytes()))
     except OSError as error:
         raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:

@@ -65,6 +65,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     files = tls_files(config, gateway.unsealed)
     tls = Tls(files, config.node) if files is not None else None
     certificate = https(config)
+    if certificate is not None and tls is not None:
+        certificate.check_like_node(tls)
     client = client_type(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
     await client.start()
     connections_max, connections_per_address_max = _connections_max(config)

@@ -103,10 +103,17 @@ def issue(
         if not NODE_NAME.fullmatch(node):
             raise UsageError(f"{node!r}: a node's name has 1 to 32 letters, digits, - and _, a letter or digit first")
     seal_key = find_seal_key(directory)
+    renewed = known_hosts(directory)
     places = make(directory, list(dict.fromkeys(nodes)), host, days=days, replace=replace, remove_hosts=remove_host)
     hosts = known_hosts(directory)
     for place in places:
-        print_line(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran")
+        if place.name in renewed:
+            print_line(
+                f"{place.name}: copy {place / NODE_KEY} and then {place / NODE_CERT} over that node's files; "
+                "no restart is needed"
+            )
+        else:
+            print_line(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran")
         print_line(f"    host names for HTTPS: {', '.join(hosts[place.name]) or 'none (add them with --host)'}")
         if seal_key is not None and not same_seal_key(seal_key, place / SEAL_KEY):
             print_stderr(
@@ -116,14 +123,15 @@ def issue(
         print_line(
             f"created a NEW seal key, {directory / SEAL_KEY}: back it up. An existing cluster must keep its own."
         )
-    print_line(f"""
-Add this to each node's configuration file:
+    if any(node not in renewed for node in nodes):
+        print_line(f"""
+Add this to each new node's configuration file:
   [tls]
   ca = "/etc/trimaran/{CA_CERT}"
   cert = "/etc/trimaran/{NODE_CERT}"
   key = "/etc/trimaran/{NODE_KEY}\"""")
-    if any(hosts[node] for node in nodes):
-        print_line(f"""and, to serve HTTPS to clients that trust {directory / CA_CERT}:
+    if any(hosts[node] and not renewed.get(node) for node in nodes):
+        print_line(f"""To serve HTTPS to clients that trust {directory / CA_CERT}, add:
   [https]
   cert = "/etc/trimaran/{NODE_CERT}"
   key = "/etc/trimaran/{NODE_KEY}\"""")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
 from trimaran.cli.terminal.saved_key import key_file
+from trimaran.client.pem import context_trusting
 
 
 def ca_file() -> Path | None:
@@ -24,7 +25,7 @@ def tls_context() -> ssl.SSLContext:
     """Return the TLS context for connections to nodes. Raises `UsageError`."""
     path = ca_file()
     try:
-        return ssl.create_default_context(cafile=path)
+        return context_trusting(path)
     except ssl.SSLError as error:
         raise UsageError(f"the CA file {path} holds no PEM certificate") from error
     except OSError as error:
