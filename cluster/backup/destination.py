@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -31,6 +32,9 @@ class Destination(Protocol):
     def get(self, path: str) -> bytes | memoryview | None:
         """Return an object's content, or None if it does not exist."""
 
+    def is_versioned(self, path: str) -> bool:
+        """Whether an object's content stays stored after the object is deleted."""
+
     def sizes(self, folder: str) -> dict[str, int]:
         """Return the size of each object in a folder, by path."""
 
@@ -57,6 +61,8 @@ class Directory:
             remedy = "check that it is mounted, and that this user may use it"
             if is_disk_full(error):
                 remedy = "free up space there, or shorten --keep"
+            elif error.filename2 and error.errno in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):
+                remedy = "use a file system that supports hard links and renaming"
             raise BackupError(f"cannot {action} {self._root / path}: {error.strerror}; {remedy}") from error
 
     def put(self, path: str, content: bytes) -> None:
@@ -86,6 +92,10 @@ class Directory:
         with self._explained("read", path), suppress(FileNotFoundError):
             return (self._root / path).read_bytes()
         return None
+
+    def is_versioned(self, path: str) -> bool:
+        """Return False: deleting a file frees its space."""
+        return False
 
     def sizes(self, folder: str) -> dict[str, int]:
         """Return the size of each object in a folder, by path. That includes the files of interrupted writes."""

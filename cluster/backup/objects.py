@@ -9,7 +9,6 @@ another name is rejected too. No separate hash is computed: SHA-256 would take m
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import secrets
 import struct
@@ -19,6 +18,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from isal import isal_zlib
 
+from trimaran.client.pem import as_ascii
 from trimaran.cluster.backup.errors import DamagedObjectError, PermanentError
 from trimaran.storage.base.private_files import write_atomically
 
@@ -51,9 +51,7 @@ def read_key(path: Path) -> bytes:
     """Read a key file. Raises `PermanentError`."""
     try:
         with path.open("rb") as file:
-            content = file.read(1024)
-        is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace").strip()
+            text = as_ascii(file.read(1024)).decode().strip()
         key = bytes.fromhex(text.removeprefix(KEY_PREFIX)) if text.startswith(KEY_PREFIX) else b""
     except OSError as error:
         raise PermanentError(

@@ -53,6 +53,8 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.shards.operations import CleanUpSplit, EndSplit, PutShardMap
 from trimaran.storage.placement import read_placement, read_shard_map
+from trimaran.storage.queries import access_keys
+from trimaran.storage.records import AccessKey
 
 IDS_PER_MS = 1000
 """Message ids that are skipped for each millisecond since the point. No queue issues them that fast."""
@@ -131,11 +133,12 @@ def restore(
     *,
     rereads: bool = False,
     keys: Sequence[StorageKey] = (),
-) -> None:
+) -> list[AccessKey]:
     """Make the empty directory `data` that of `node` in the new cluster. After a `BackupError` it is still empty.
 
     With `rereads`, every needed body is read back. Otherwise only the fingerprints of their entries are compared.
     The stores are encrypted with the first of `keys`, if any, whichever key the backed-up cluster had.
+    Return the restored access keys.
     """
     check_empty(data)
     staging = data / STAGING
@@ -149,7 +152,7 @@ def restore(
         lock = _lock(data)
         try:
             _remove_unfinished(data)  # left by a restore that was killed
-            layout = _build_all(restoration, staging, node, store_bytes_max, keys, progress, rereads)
+            layout, restored_keys = _build_all(restoration, staging, node, store_bytes_max, keys, progress, rereads)
             for name in layout.replicas_on(node):
                 directory_of(staging, name).rename(directory_of(data, name))
             if layout.shard_map.version:
@@ -160,6 +163,7 @@ def restore(
             _remove_unfinished(data)
             os.close(lock)
         claim_directory(data, node, restoration.peers)
+    return restored_keys
 
 
 @contextmanager
@@ -208,8 +212,8 @@ def _build_all(
     keys: Sequence[StorageKey],
     progress: Progress,
     rereads: bool,
-) -> Layout:
-    """Build shard 0 in `staging`, and the node's data shards in folders of it. Return the new layout."""
+) -> tuple[Layout, list[AccessKey]]:
+    """Build shard 0 in `staging`, and the node's data shards in folders of it. Return the layout and access keys."""
     point, founded = restoration.point, initial_identity(node, restoration.peers).cluster
     _check_level(point.level)
     logs = restoration.catalog.logs_of(point)
@@ -224,11 +228,12 @@ def _build_all(
             raise BackupError(f"point {point.number} lacks a shard of its map. Choose another with --at")
         layout = restoration.layout(before)
         write_members(staging, _found_shard(store, restoration, 0, layout))
+        restored_keys = access_keys.answer(store).keys
     for name in layout.replicas_on(node):
         shard, directory = shard_of(name), directory_of(staging, name)
         with _loaded(restoration, shard, logs[shard], directory, opener(directory, name), progress, rereads) as store:
             write_members(directory, _found_shard(store, restoration, shard, layout))
-    return layout
+    return layout, restored_keys
 
 
 @contextmanager

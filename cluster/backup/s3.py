@@ -6,14 +6,23 @@ obstore takes the credentials, the region and the endpoint from the `AWS_*` envi
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
 
-from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError, UnauthenticatedError
+from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import S3Store
 
-from trimaran.cluster.backup.errors import BackupError, DestinationUnreachableError, PermanentError
+from trimaran.client.pem import as_ascii
+from trimaran.cluster.backup.errors import PermanentError
+from trimaran.cluster.backup.s3_errors import CREATE, demands_checksum, explain, summary
+
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig, S3Config
 
 TIMEOUT_S = 30.0
 """How long S3 may stay silent. A failed request is retried until twice that time has passed."""
@@ -40,16 +49,24 @@ class Bucket:
         if endpoint and not endpoint.startswith(("http://", "https://")):
             raise PermanentError(f"the S3 endpoint {endpoint} is not a URL: begin AWS_ENDPOINT_URL with https://")
         timeout = timedelta(seconds=timeout_s)
+        authorities, self._ca_remedy = _read_ca_bundle()
+        self._sends_checksums = False
+        """Set once the bucket demands checksums. They are not the default, because some services refuse them."""
 
-        def connect(silence: timedelta) -> S3Store:
+        def connect(is_large: bool, has_checksum: bool) -> S3Store:
+            options: ClientConfig = {
+                "read_timeout": TRANSFER_TIMEOUTS * timeout if is_large else timeout,
+                "timeout": TRANSFER_TIMEOUTS * timeout,
+                "allow_http": endpoint.startswith("http://"),
+            }
+            if authorities:
+                options["root_certificate"] = authorities
+            config: S3Config = {"checksum_algorithm": "SHA256"} if has_checksum else {}
             return S3Store(
                 bucket,
                 prefix=prefix or None,
-                client_options={
-                    "read_timeout": silence,
-                    "timeout": TRANSFER_TIMEOUTS * timeout,
-                    "allow_http": endpoint.startswith("http://"),
-                },
+                config=config,
+                client_options=options,
                 retry_config={
                     "max_retries": _RETRIES_MAX,
                     "retry_timeout": 2 * timeout,
@@ -57,41 +74,38 @@ class Bucket:
                 },
             )
 
+        self._connect = cache(connect)
         try:
-            self._store, self._upload_store = connect(timeout), connect(TRANSFER_TIMEOUTS * timeout)
+            self._store = self._connect(False, False)
         except (BaseError, ValueError) as error:
-            raise PermanentError(f"{url} cannot be used: {_first_line(error)}; check it and AWS_*") from error
+            raise PermanentError(f"{url} cannot be used: {summary(error)}; check it and AWS_*") from error
 
     @contextmanager
     def _explained(self, action: str, path: str) -> Iterator[None]:
         try:
             yield
         except (BaseError, OSError) as error:
-            cause = f"cannot {action} {self.location}/{path}: {_first_line(error)}"
-            if "NoSuchBucket" in str(error):
-                raise BackupError(f"{cause}; create the bucket, or correct its name") from error
-            if isinstance(error, PermissionDeniedError | UnauthenticatedError) or "403 Forbidden" in cause:
-                raise BackupError(
-                    f"{cause}; check the credentials, which must allow listing, reading, writing and deleting"
-                ) from error
-            if "TimedOut" in str(error):
-                cause = f"cannot {action} {self.location}/{path}: S3 did not respond in time"
-            raise DestinationUnreachableError(
-                f"{cause}; check the service, the network, AWS_ENDPOINT_URL, AWS_REGION and the credentials"
-            ) from error
+            raise explain(error, action, f"{self.location}/{path}", self._ca_remedy) from error
 
-    def _store_for(self, content: bytes) -> S3Store:
-        return self._store if len(content) <= SMALL_BYTES else self._upload_store
+    def _upload(self, path: str, content: bytes, mode: Literal["create", "overwrite"]) -> None:
+        has_checksum = self._sends_checksums
+        try:
+            self._connect(len(content) > SMALL_BYTES, has_checksum).put(path, content, mode=mode, use_multipart=False)
+        except BaseError as error:
+            if has_checksum or not demands_checksum(error):
+                raise
+            self._sends_checksums = True
+            self._upload(path, content, mode)
 
     def put(self, path: str, content: bytes) -> None:
         """Store an object."""
         with self._explained("write", path):
-            self._store_for(content).put(path, content, use_multipart=False)
+            self._upload(path, content, "overwrite")
 
     def create(self, path: str, content: bytes) -> bool:
         """Like `put`, but only if the path is free. A retry after a lost response also finds it taken."""
-        with self._explained("write", path), suppress(AlreadyExistsError):
-            self._store_for(content).put(path, content, mode="create", use_multipart=False)
+        with self._explained(CREATE, path), suppress(AlreadyExistsError):
+            self._upload(path, content, "create")
             return True
         return False
 
@@ -100,6 +114,11 @@ class Bucket:
         with self._explained("read", path), suppress(FileNotFoundError):
             return memoryview(self._store.get(path).bytes())
         return None
+
+    def is_versioned(self, path: str) -> bool:
+        """Whether an object's content stays stored after the object is deleted."""
+        with self._explained("read", path):
+            return self._store.get(path).meta["version"] not in (None, "", "null")
 
     def sizes(self, folder: str) -> dict[str, int]:
         """Return the size of each object in a folder, by path."""
@@ -118,6 +137,18 @@ class Bucket:
                 self._store.delete(list(paths))
 
 
-def _first_line(error: BaseException) -> str:
-    """Return an error's message without the debug dump that obstore appends."""
-    return " ".join(str(error).partition("\n\nDebug source")[0].split())[:500]
+def _read_ca_bundle() -> tuple[bytes, str]:
+    """Return the certificates in AWS_CA_BUNDLE, and the remedy for a service whose CA is still unknown.
+
+    The variable may be set for other programs, so an unusable file is an error only if the service needs it.
+    """
+    if not (path := os.path.expanduser(os.environ.get("AWS_CA_BUNDLE", "").strip())):
+        return b"", "set AWS_CA_BUNDLE to a PEM file with that CA's certificate"
+    try:
+        content = as_ascii(Path(path).read_bytes())
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=content.decode())
+    except (ssl.SSLError, ValueError):
+        return b"", f"correct AWS_CA_BUNDLE: {path} holds no PEM certificate"
+    except OSError as error:
+        return b"", f"correct AWS_CA_BUNDLE: {path} cannot be read: {error.strerror}"
+    return content, f"add that CA's certificate to AWS_CA_BUNDLE, {path}"

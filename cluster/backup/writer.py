@@ -28,6 +28,7 @@ from trimaran.cluster.backup.feed import Feed
 from trimaran.cluster.backup.log_reading import read_once, read_to_cut
 from trimaran.cluster.backup.log_tail import LogTail
 from trimaran.cluster.backup.objects import Codec
+from trimaran.cluster.backup.probe import probe
 from trimaran.cluster.backup.prune import prune
 from trimaran.cluster.backup.shard_reader import ShardReader
 from trimaran.cluster.backup.snapshot import take_snapshot
@@ -101,6 +102,9 @@ class Writer:
         self._gap_after = 0
         """The last point after which the log had a gap. Entries that appear there later may be of another history."""
         self._gap_cause = ""
+        self._needs_probe = True
+        """False while the latest attempt at a snapshot has succeeded."""
+        self._probe_warnings: list[str] = []
 
     def run(self) -> None:
         """Take snapshots until `StoppedError` or `PermanentError` is raised. Other failures are retried."""
@@ -153,6 +157,9 @@ class Writer:
         assert self._number is not None
         draft = _Draft(self._number + 1, newest)
         try:
+            if self._needs_probe:
+                self._probe()
+            self._needs_probe = True
             point = self._upload_point(draft, leader)
             self._read_newest()  # a second writer may have used this number, and even pruned it
         except BackupError as error:
@@ -166,6 +173,7 @@ class Writer:
         finally:
             self._release_logs()
         self._commit(point)
+        self._needs_probe = False
         self._listener.on_snapshot(point)
         self._record(point)
         try:
@@ -173,6 +181,13 @@ class Writer:
         except BackupError as error:
             self._listener.on_warning(f"the backup is complete, but old objects were not deleted: {error}")
         return point
+
+    def _probe(self) -> None:
+        warnings = probe(self._catalog, prunes=self._plan.keep_ms is not None)
+        for warning in warnings:
+            if warning not in self._probe_warnings:
+                self._listener.on_warning(warning)
+        self._probe_warnings = warnings
 
     def _release_logs(self) -> None:
         """Release the logs that were retained only for a cut."""

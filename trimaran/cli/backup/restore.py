@@ -16,7 +16,9 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter
 
-from trimaran.api.access.sealing import SealError
+from trimaran.api.access import sealing
+from trimaran.api.access.seal_check import decrypts_none
+from trimaran.api.access.sealing import Sealer, SealError
 from trimaran.api.http.times import timestamp
 from trimaran.cli.backup.options import (
     At,
@@ -44,6 +46,7 @@ from trimaran.node.config import Config
 from trimaran.node.serve import check_certificates, is_unsealed, seal_key, tls_files
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.key_file import read_keys
+from trimaran.storage.records import AccessKey
 
 _RESTORE_ID = re.compile(r"([0-9]{1,10})-([0-9]{1,15})-[0-9a-f]{16}")
 
@@ -102,9 +105,10 @@ def restore(
             )
         check_own_ports(restoration, settings)
         _refuse_if_running(restoration, settings)
-        restoring.restore(
+        access_keys = restoring.restore(
             restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines(), keys=keys
         )
+    _check_seal_key(seal_key(settings), access_keys)
     point, others = restoration.point, sorted(peers.keys() - {settings.node})
     if json:
         facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
@@ -122,6 +126,21 @@ def restore(
     nodes = "nodes" if others else f"node with --raft {settings.raft}" if restoration.places else "node"
     print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
     return Exit.DONE
+
+
+def _check_seal_key(path: Path, access_keys: list[AccessKey]) -> None:
+    """Warn if the node cannot open the access keys. The data is valid, and is needed even if the seal key is lost."""
+    try:
+        if not access_keys or not decrypts_none(Sealer(sealing.read(path)), access_keys):
+            return
+        cause = "is not the one that encrypted the restored access keys"
+    except SealError:
+        cause = "is missing or unreadable"
+    print_stderr(
+        f"warning: the seal key {path} {cause}, so this node will not become ready. Put the original seal key there "
+        "on every node before you start them; the restore need not be repeated. If it is lost, see trimaran keys "
+        "reset --help"
+    )
 
 
 def _check_raft(point: Point, config: Config) -> None:
