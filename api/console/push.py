@@ -14,7 +14,7 @@ from trimaran.api.input.text import nonblank_lines
 from trimaran.api.input.values import parse_duration_ms
 from trimaran.api.push.formats import PushTrialIn
 from trimaran.api.responses import PushTargetOut, PushTrialOut, QueueOut
-from trimaran.storage.limits import PUSH_CONCURRENCY_MAX
+from trimaran.storage.limits import PUSH_CONCURRENCY_MAX, PUSH_TIMEOUT_MS_MAX, PUSH_TIMEOUT_MS_MIN
 from trimaran.storage.records.push import PushSettings
 
 STATES = {
@@ -83,7 +83,11 @@ def _changes(form: dict[str, str]) -> dict[str, object]:
 def _parse(name: str, text: str) -> object:
     if name == "headers":
         return parse_headers(nonblank_lines(text))
-    return parse_duration_ms(text) if name == "timeout_ms" else text
+    if name != "timeout_ms":
+        return text
+    if not PUSH_TIMEOUT_MS_MIN <= (timeout_ms := parse_duration_ms(text)) <= PUSH_TIMEOUT_MS_MAX:
+        raise ValueError(f"must be from {text_of(name, PUSH_TIMEOUT_MS_MIN)} to {text_of(name, PUSH_TIMEOUT_MS_MAX)}")
+    return timeout_ms
 
 
 async def _find(visit: Visit) -> PushTargetOut | None:

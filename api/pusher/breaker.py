@@ -3,9 +3,10 @@
 An *outage* begins after `FAILURES_MIN` consecutive failures. Failures that the message may have caused count once for
 each message, so one bad message never slows the others. During an outage, one *probe* is in flight at a time.
 
-A probe uses up an attempt only if its message may be the cause. Otherwise a run of bad messages could block a queue
-forever. If such a message has failed before, its probe says nothing new about the endpoint, so the next one follows at
-once. Otherwise the retries of a few bad messages would take every probe from the good ones.
+Two rules keep bad messages, which can look like an outage, from blocking the good ones:
+
+- A probe whose result is `Kind.FAILED` uses up an attempt, so bad messages are eventually dead-lettered.
+- If the endpoint fails a message that it has failed before, the next probe follows at once.
 
 The breaker reads no clock: times are monotonic seconds.
 """
@@ -84,13 +85,14 @@ class Breaker:
         if self._outage_began_s is not None:
             has_failed_before = is_retry or message_id in self._suspects
             self._suspects.add(message_id)
-            if is_probe and kind is Kind.FAILED and has_failed_before:
-                return self._charge_retry(now_s, now_s - self._outage_began_s)
+            if is_probe and has_failed_before and kind in (Kind.FAILED, Kind.UNAVAILABLE):
+                return kind is Kind.FAILED and self._charge_retry(now_s, now_s - self._outage_began_s)
             if is_probe:
                 self._interval_s = min(2 * self._interval_s, PROBE_INTERVAL_S[1])
                 self._probe_s = now_s + self._interval_s
             return is_probe and kind is Kind.FAILED
-        self._suspects.add(object() if kind is Kind.UNREACHABLE else message_id)
+        # A proxy also responds 502 when one message crashes the application.
+        self._suspects.add(message_id if kind is Kind.FAILED or result.status == 502 else object())
         if kind is Kind.BLOCKED or len(self._suspects) >= FAILURES_MIN:
             self._outage_began_s, self._probe_s = now_s, now_s + self._interval_s
         return kind is not Kind.BLOCKED

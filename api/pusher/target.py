@@ -22,6 +22,10 @@ from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettin
 
 DEFAULT_BACKOFF = Backoff(base_ms=5 * SECOND_MS, max_ms=60 * MINUTE_MS)
 """For a queue without a backoff, which would otherwise retry immediately."""
+THROTTLED_DELAY_MS_MAX = 10 * SECOND_MS
+"""The part of a Retry-After that delays the message itself, in case the pusher dies before it has stored the target's
+pause. Only that pause lasts longer, because a resume can end it.
+"""
 
 
 class Target:
@@ -67,7 +71,10 @@ class Target:
     def retry_delay_ms(self, token: int, message: Message, result: Result) -> int:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
         settings, about = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF), message.delivery.about
-        delay_ms = max(backoff_ms(settings, message.delivery.attempt, token, message.id), result.pause_ms)
+        delay_ms = max(
+            backoff_ms(settings, message.delivery.attempt, token, message.id),
+            min(result.pause_ms, THROTTLED_DELAY_MS_MAX),
+        )
         if result.pause_ms or result.kind not in (Kind.FAILED, Kind.UNAVAILABLE):
             return delay_ms
         aside_ms = self.breaker.set_aside_ms(time.monotonic())

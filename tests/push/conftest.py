@@ -24,11 +24,11 @@ NO_BACKOFF = {"kind": "fixed", "base_ms": 0}
 
 
 class PushNode:
-    def __init__(self, seal_key):
+    def __init__(self, seal_key, **settings):
         make(seal_key)
         self.seal_key, self.shard = seal_key, _Shard()
         self.router = _Router(self.shard)
-        self.server = HttpServer(self.router, HttpSettings(seal_key=seal_key, push_allow="loopback"))
+        self.server = HttpServer(self.router, HttpSettings(seal_key=seal_key, push_allow="loopback", **settings))
         self.sns, self.sqs = Caller(self, in_json=False, service="sns"), Caller(self, in_json=True)
 
     def start_pusher(self, allow="loopback", public_url=""):
@@ -78,11 +78,11 @@ class PushNode:
 
 
 @pytest.fixture
-async def node(tmp_path, monkeypatch):
+async def node(tmp_path, monkeypatch, request):
     monkeypatch.setattr(pusher, "POLL_S", 0.01)
     monkeypatch.setattr(consumer, "REPORT_INTERVAL_S", 0.01)
     monkeypatch.setattr(breaker, "PROBE_INTERVAL_S", (0.005, 0.02))
-    errors, started = [], PushNode(tmp_path / "seal.key")
+    errors, started = [], PushNode(tmp_path / "seal.key", **getattr(request, "param", {}))
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     started.shard.start()
     started.port = await started.server.start("127.0.0.1", 0)

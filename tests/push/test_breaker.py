@@ -9,9 +9,9 @@ from trimaran.storage.records.push import Health
 NO_CONNECTION = Result(Kind.UNREACHABLE, "cannot connect")
 
 
-def record(breaker, status, message_id=1, now_s=0, retry_after="", is_probe=False):
+def record(breaker, status, message_id=1, now_s=0, retry_after="", is_probe=False, is_retry=False):
     result = result_of(status, retry_after, now_s) if status else NO_CONNECTION
-    return breaker.record(result, message_id, now_s, is_probe=is_probe)
+    return breaker.record(result, message_id, now_s, is_probe=is_probe, is_retry=is_retry)
 
 
 @pytest.fixture
@@ -63,21 +63,26 @@ def test_outage_is_probed_at_most_a_minute_apart(breaker, status, attempts):
     )
 
 
-@pytest.mark.parametrize(("status", "messages"), [(500, 4), (503, 1), (400, 100), (422, 100)])
+@pytest.mark.parametrize(("status", "messages"), [(500, 4), (502, 1), (400, 100), (422, 100)])
 def test_bad_messages_use_their_attempts_and_slow_no_other(breaker, status, messages):
     assert all(record(breaker, status, number % messages) for number in range(100))
     assert (breaker.state(0), breaker.next_request_s) == ("failing", 0)
 
 
-def test_retries_of_bad_messages_neither_delay_the_next_probe_nor_use_attempts_quickly(breaker):
-    for number in range(100):
-        record(breaker, 500, number)
-    charged = [now_s for now_s in range(1, 200) if record(breaker, 500, now_s % 100, now_s, is_probe=True)]
-    assert (breaker.next_request_s, charged) == (0.5, [1, 2, 4, 8, 16, 32, 64, 124, 184])
+@pytest.mark.parametrize(("status", "expected"), [(500, [1, 2, 4, 8, 16, 32, 64, 124, 184]), (502, []), (503, [])])
+def test_retries_of_bad_messages_neither_delay_the_next_probe_nor_use_attempts_quickly(breaker, status, expected):
+    has_used_attempt = [record(breaker, status, number) for number in range(100)]
+    charged = [
+        now_s
+        for now_s in range(1, 200)
+        if record(breaker, status, now_s % 100, now_s, is_probe=True, is_retry=has_used_attempt[now_s % 100])
+    ]
+    assert (breaker.next_request_s, charged) == (0.5, expected)
 
 
-def test_one_message_detects_an_unreachable_endpoint(breaker):
-    assert (sum(record(breaker, None) for _ in range(9)), breaker.state(0)) == (5, "probing")
+@pytest.mark.parametrize("status", [None, 429, 503])
+def test_one_message_detects_an_unavailable_endpoint(breaker, status):
+    assert (sum(record(breaker, status) for _ in range(9)), breaker.state(0)) == (5, "probing")
 
 
 def test_throttling_outlasts_other_responses_and_is_reported_if_it_never_ends(breaker):

@@ -119,8 +119,7 @@ async def test_retry_after_and_410_stop_every_pusher_and_use_no_attempt(node, ho
     assert len(hook.posts) == 1
     hook.respond = lambda *_: 200
     await node.ok("POST", "/v1/queues/jobs/push/resume")
-    await node.until(ready=0, leased=0, delayed=int(status != 410))
-    await node.shard.advance_time(600, [])
+    await node.shard.advance_time(10, [])
     await node.drained()
 
 
@@ -145,6 +144,19 @@ async def test_hanging_requests_count_for_their_url_but_not_for_a_new_one(node, 
     async with receiver() as other:
         await node.ok("PUT", "/v1/queues/jobs/push", {"url": other.url})
         await other.wait_for(3)
+    assert len(hook.posts) == 2
+
+
+@pytest.mark.parametrize("response", [b"204 No Content\r\n\r\nok", b"200 OK\r\nContent-Length: 1\r\n\r\n\xc3\xa4"])
+async def test_2xx_with_a_misframed_body_is_a_delivery(node, hook, response):
+    async def respond(request, post):
+        request.transport.write(b"HTTP/1.1 " + response)
+        await hang(request, post)
+
+    hook.respond = respond
+    await node.target(hook.url, settings={"attempts_max": 1}, concurrency=1)
+    await node.send("a", "b")
+    await node.drained()
     assert len(hook.posts) == 2
 
 

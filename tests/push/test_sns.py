@@ -1,10 +1,13 @@
 """SNS subscriptions of HTTP endpoints."""
 
+import asyncio
 import json
 
 import aiohttp
+import boto3
 import pytest
 
+from tests.api.keys import basic
 from tests.aws.callers import RefusedError
 from trimaran import AsyncClient
 from trimaran.api.access.sealing import make
@@ -192,6 +195,26 @@ async def test_dotnet_consumers_get_no_field_that_their_parser_rejects(node, hoo
         ["SigningCertURL", "SigningCertificateURL", "SigningCertificateURL"],
         "/sns",
     )
+
+
+@pytest.mark.parametrize("node", [{"sns_certificate_url_for_dotnet": True}], indirect=True)
+async def test_dotnet_consumers_can_keep_the_field_of_the_last_release(node):
+    await node.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=DEAD)
+    await node.sns("Publish", TopicArn=TOPIC, Message="x")
+    received = await node.sqs("ReceiveMessage", {"User-Agent": "aws-sdk-dotnet-coreclr/4.0.0.1"}, QueueUrl="dead")
+    assert "SigningCertURL" in json.loads(received["Messages"][0]["Body"])
+
+
+async def test_only_managers_see_the_path_of_a_subscribed_endpoint(node, hook):
+    await confirmed(node, hook, "/hush")
+    headers = {}
+    for role, path in (("admin", "/hush"), ("viewer", "/****")):
+        key = await node.ok("POST", "/v1/keys", {"roles": [role]}, **headers)
+        headers = {"Authorization": basic(key["id"], key["secret"])}
+        session = boto3.Session(key["id"], key["secret"], region_name="us-east-1")
+        sns = session.client("sns", endpoint_url=f"http://127.0.0.1:{node.port}")
+        (listed,) = (await asyncio.to_thread(sns.list_subscriptions))["Subscriptions"]
+        assert listed["Endpoint"] == hook.url + path
 
 
 async def test_backlog_of_a_subscription_can_be_received_over_a_stream(node, hook):
