@@ -31,9 +31,11 @@ from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.native.final_states import fate_out, not_found, redact
 from trimaran.api.native.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
 from trimaran.api.native.message_options import check_due_time, check_text
-from trimaran.api.native.submit import query, submit
+from trimaran.api.native.submit import continue_local_read, query, router_of, submit
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import messages_in
+from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, KEY_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
@@ -45,6 +47,7 @@ from trimaran.storage.operations.messages import (
     GetHistory,
     GetMessage,
 )
+from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
@@ -246,7 +249,22 @@ async def explain_message(request: web.Request) -> web.Response:
         for reason in found.reasons
     ]
     reasons += [ReasonOut(LEGACY_REASONS[r.code], r.until, r.detail) for r in reasons if r.code in LEGACY_REASONS]
+    if found.state in ("ready", "delayed"):
+        reasons += await _push_reasons(request)
     return respond(request, ReasonsOut(message_id, found.state, reasons), headers=headers)
+
+
+async def _push_reasons(request: web.Request) -> list[ReasonOut]:
+    if router_of(request).status().level < PUSH_LEVEL:
+        return []
+    try:
+        found = (await continue_local_read(request, GetPushTarget(queue_name(request)))).outcome
+    except ClusterError:  # this node's replica is down, and the leader has given the other reasons
+        return []
+    if isinstance(found, Refused) or (health := found.target.health).state not in ("disabled", "probing", "throttled"):
+        return []
+    until = timestamp(health.resume_ms) if health.state == "throttled" else UNSET
+    return [ReasonOut(f"push_{health.state}", until, health.reason or UNSET)]
 
 
 _MESSAGE = "/v1/queues/{queue}/messages/{message_id}"

@@ -83,7 +83,7 @@ class PushTargetOut(msgspec.Struct, kw_only=True):
             "endpoint seems to be down, and gets one request at a time. disabled: it has responded 410."
         ),
     ]
-    reason: Annotated[str, describe("The cause, if the latest request has failed.")] | UnsetType = UNSET
+    reason: Annotated[str, describe("The cause, if the latest request has failed or push is off.")] | UnsetType = UNSET
     since: Annotated[Time, describe("When the target was last active.")] | UnsetType = UNSET
     resumes: Annotated[Time, describe("The end of the pause that the endpoint has asked for.")] | UnsetType = UNSET
     old_secrets_expire: Annotated[Time, describe("The end of a rotation that is in progress.")] | UnsetType = UNSET

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from trimaran.api.access.audit import add_details
 from trimaran.api.access.sealing import SealError
 from trimaran.api.http.problem import SERVER, Problem, invalid, refused
-from trimaran.api.http.request import integer, queue_name, read, respond
+from trimaran.api.http.request import SETTINGS, integer, queue_name, read, respond
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.api.push.context import ALLOW_REMEDY, CHANGE_ATTEMPTS, PUSH, UNREADABLE
@@ -48,8 +48,7 @@ TRIAL_TIMEOUT_MS_MAX = 15_000
 
 async def put_push_target(request: web.Request) -> web.Response:
     """Create or change a queue's push target, and make it active. The secret of a new target is returned only here."""
-    params = await read(request, PushTargetIn)
-    await _check(request, params)
+    params = await read_target(request)
     given = {name: value for name in params.__struct_fields__ if (value := getattr(params, name)) is not UNSET}
     limits = {name: given.pop(name) for name in ("timeout_ms", "concurrency", "format") if name in given}
     generated = new_secret()
@@ -96,21 +95,21 @@ async def rotate_push_secret(request: web.Request) -> web.Response:
 async def get_push_target(request: web.Request) -> web.Response:
     """Get a queue's push target and its health."""
     (found, _), headers = await query(request, GetPushTarget(queue_name(request)))
-    return respond(request, target_out(found.target, _open(request, found.target)), headers=headers)
+    return respond(request, _shown(request, found.target), headers=headers)
 
 
 async def list_push_targets(request: web.Request) -> web.Response:
     """List push targets by the name of their queue."""
     limit = integer(request, "limit", 250, 1, BATCH_MESSAGES_MAX)
     (page, _), headers = await query(request, ListPushTargets(request.query.get("after", ""), limit))
-    targets = [target_out(each.target, _open(request, each.target)) for each in page.targets]
+    targets = [_shown(request, each.target) for each in page.targets]
     return respond(request, PushTargetsOut(targets), headers=headers)
 
 
 async def resume_push_target(request: web.Request) -> web.Response:
     """Make a disabled, probing or throttled target active. Messages that have failed still wait for their backoff."""
     target = (await submit(request, ResumePushTarget(queue_name(request)))).outcome.target
-    return respond(request, target_out(target, _open(request, target)))
+    return respond(request, _shown(request, target))
 
 
 async def delete_push_target(request: web.Request) -> web.Response:
@@ -133,13 +132,33 @@ async def test_push_target(request: web.Request) -> web.Response:
     return respond(request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, context.router.node))
 
 
+def _shown(request: web.Request, target: PushTarget) -> PushTargetOut:
+    shown = target_out(target, _open(request, target))
+    if not request.config_dict[SETTINGS].push_allow:  # without a pusher, the stored health never changes
+        shown.reason = "push is off on this node, which was started without --push-allow"
+    return shown
+
+
 def _name(request: web.Request) -> str:
     if is_subscription_queue(name := queue_name(request)):
         raise refused(Refused(MANAGED_BY_SNS))
     return name
 
 
-async def _check(request: web.Request, params: PushTargetIn) -> None:
+async def current_endpoint(request: web.Request) -> Endpoint | None:
+    """Return the endpoint of the request's queue; None if there is none, or if this node cannot decrypt it."""
+    try:
+        target = await _find(request, _name(request))
+    except Problem as problem:
+        if problem.status != 404:
+            raise
+        return None
+    return _open(request, target) if target else None
+
+
+async def read_target(request: web.Request) -> PushTargetIn:
+    """Validate a request that sets a target. Raises `Problem`."""
+    params = await read(request, PushTargetIn)
     _check_secret(params.secret)
     try:
         check_headers(params.headers or {})
@@ -147,6 +166,7 @@ async def _check(request: web.Request, params: PushTargetIn) -> None:
         raise invalid("$.headers", str(error), "Correct or remove the header.") from None
     if params.url is not UNSET:
         await _check_url(request, params.url)
+    return params
 
 
 async def _check_url(request: web.Request, text: str) -> None:

@@ -8,7 +8,8 @@ import re
 import pytest
 from standardwebhooks import Webhook
 
-from tests.api.push_endpoint import SNS_QUEUE, SUBSCRIPTION, TOPIC, pushing, subscribe
+from tests.api.fake_client import gateway
+from tests.api.push_endpoint import SNS_QUEUE, SUBSCRIPTION, TOPIC, pushing, report, subscribe
 from trimaran.api.openapi.examples import PUSH_SECRET
 from trimaran.cli.main import run
 
@@ -93,3 +94,13 @@ async def test_push_queue_of_an_sns_subscription_is_operated(trimaran):
     assert "trimaran topics unsubscribe" in await trimaran("push", "delete", SNS_QUEUE, code=1)
     await trimaran("topics", "unsubscribe", TOPIC, SUBSCRIPTION)
     assert await trimaran("push", "--json") == {"push_targets": []}
+
+
+async def test_push_target_that_delivers_nothing_is_explained(trimaran):
+    await trimaran("push", "set", "mails", trimaran.endpoint.url)
+    await trimaran("send", "mails", "x")
+    assert "nothing blocks it" in await trimaran("message", "why", "mails", "1")
+    async with gateway(trimaran.node.client) as without_push:
+        assert "push is off" in await trimaran("push", "show", "mails", "--url", f"127.0.0.1:{without_push.port}")
+    await report(trimaran.node, "mails", "disabled", "HTTP 410")
+    assert "push disabled: HTTP 410" in await trimaran("message", "why", "mails", "1")
