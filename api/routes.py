@@ -6,6 +6,7 @@ from trimaran.api.admin import backup, encryption, health, upgrade
 from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.admin.shards import routes as shards
 from trimaran.api.aws import endpoint
+from trimaran.api.checks import routes as checks
 from trimaran.api.native import (
     access_keys,
     cluster,
@@ -50,6 +51,7 @@ ROUTES: tuple[Route, ...] = (
     *push.ROUTES,
     *registrations.ROUTES,
     *quotas.ROUTES,
+    *checks.ROUTES,
     *audit.ROUTES,
     *problems.ROUTES,
     *search.ROUTES,

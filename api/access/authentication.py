@@ -61,7 +61,7 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
 
     Requests for changes are recorded in the audit log. Raises `Problem` and `ClusterError`.
     """
-    if right not in AUDITED_RIGHTS or request.method in READ_METHODS:
+    if right not in AUDITED_RIGHTS or request.method in READ_METHODS or _only_checks(request):
         _check_route(request, right)
         return await handler(request)
     what, names = request.match_info.handler.__name__.replace("_", " "), [*request.match_info.values(), "", ""]
@@ -84,6 +84,11 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
         raise
     finally:
         request.app[AUDIT].record(request, status, refusal)
+
+
+def _only_checks(request: web.Request) -> bool:
+    resource = request.match_info.route.resource
+    return resource is not None and resource.canonical.endswith("/check")
 
 
 def _check_route(request: web.Request, right: Right) -> None:

@@ -70,14 +70,20 @@ async def list_quotas(request: web.Request) -> web.Response:
     return respond(request, QuotasOut([_quota(*each) for each in zip(outcome.quotas, outcome.used, strict=True)]))
 
 
-async def put_quota(request: web.Request) -> web.Response:
-    """Create or replace a quota."""
+async def read_quota(request: web.Request) -> PutQuota:
+    """Validate a request that sets a quota. Raises `Problem`."""
     pattern, params = _pattern(request), await read(request, QuotaIn)
     limits = msgspec.structs.asdict(params)
     if not any(limits.values()):
         raise invalid("$", "a quota needs at least one limit", f"Give one of {', '.join(limits)}, or delete the quota.")
-    outcome = (await submit(request, PutQuota(Quota(pattern, **limits)))).outcome
-    return respond(request, QuotaPutOut(pattern, params), 201 if outcome.created else 200)
+    return PutQuota(Quota(pattern, **limits))
+
+
+async def put_quota(request: web.Request) -> web.Response:
+    """Create or replace a quota."""
+    put = await read_quota(request)
+    outcome = (await submit(request, put)).outcome
+    return respond(request, QuotaPutOut(put.quota.pattern, _limits(put.quota)), 201 if outcome.created else 200)
 
 
 async def delete_quota(request: web.Request) -> web.Response:
@@ -93,11 +99,14 @@ def _pattern(request: web.Request) -> str:
     return pattern
 
 
+def _limits(quota: Quota) -> QuotaIn:
+    return QuotaIn(**{name: getattr(quota, name) for name in QuotaIn.__struct_fields__})
+
+
 def _quota(quota: Quota, usage: Usage) -> QuotaOut:
-    limits = QuotaIn(**{name: getattr(quota, name) for name in QuotaIn.__struct_fields__})
     stored_bytes = usage.stored_bytes if quota.stored_bytes else UNSET  # counted only if limited
     used = UsageOut(usage.queues, usage.topics, usage.schedules, usage.parties, stored_bytes)
-    return QuotaOut(quota.pattern, limits, used)
+    return QuotaOut(quota.pattern, _limits(quota), used)
 
 
 ROUTES = (

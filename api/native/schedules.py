@@ -147,6 +147,11 @@ class SchedulesOut(TypedDict):
 # --- requests ---------------------------------------------------------------------------------------------------------
 
 
+async def read_schedule(request: web.Request) -> PutSchedule:
+    """Validate a request that creates or replaces a schedule. Raises `Problem`."""
+    return PutSchedule(_name(request), _plan(await read_either(request, ScheduleIn, PackedScheduleIn)))
+
+
 def _name(request: web.Request) -> str:
     name = request.match_info["schedule"]
     if not SCHEDULE_NAME.fullmatch(name):
@@ -235,19 +240,25 @@ def _message(params: ScheduleIn | PackedScheduleIn) -> tuple[bytes, bytes, Optio
 # --- responses --------------------------------------------------------------------------------------------------------
 
 
-def _schedule(schedule: Schedule, shown: int, *, raw: bool) -> dict[str, Any]:
-    """Return a schedule as a response object."""
-    plan = schedule.plan
+def plan_out(plan: Plan, *, raw: bool) -> dict[str, Any]:
+    """Return a schedule's settings and message as response fields. `raw`: the response format supports bytes."""
     timing = {"cron": plan.cron, "time_zone": plan.time_zone} if plan.cron else {"every_ms": plan.every_ms}
     target = {"queue": plan.queue} if plan.queue else {"topic": plan.topic, "routing_key": plan.routing_key}
-    out = {
-        "schedule": schedule.name,
+    return {
         **timing,
         **target,
         "message": _message_of(plan, raw=raw),
         "overlap": plan.overlap,
         "catch_up": plan.catch_up,
         "paused": plan.paused,
+    }
+
+
+def _schedule(schedule: Schedule, shown: int, *, raw: bool) -> dict[str, Any]:
+    """Return a schedule as a response object."""
+    out = {
+        "schedule": schedule.name,
+        **plan_out(schedule.plan, raw=raw),
         "created": timestamp(schedule.created_ms),
         "next": _times(schedule, shown),
         "sent": schedule.sent,
@@ -279,7 +290,7 @@ def _message_of(plan: Plan, *, raw: bool) -> dict[str, Any]:
     """Return the schedule's message in the form that a PUT accepts."""
     options, plain = plan.options, Options()
     out = decode_message(StoredMessage(memoryview(plan.body + plan.properties), len(plan.body)), raw=raw)
-    for name in ("priority", "group", "key", "delay_ms", "ttl_ms", "dedup_id", "producer"):
+    for name in ("priority", "group", "key", "delay_ms", "ttl_ms", "dedup_id", "producer", "unique"):
         if getattr(options, name) != getattr(plain, name):
             out[name] = getattr(options, name)
     return out
@@ -290,11 +301,10 @@ def _message_of(plan: Plan, *, raw: bool) -> dict[str, Any]:
 
 async def put_schedule(request: web.Request) -> web.Response:
     """Create or replace a schedule. Messages that it has already sent stay."""
-    name = _name(request)
-    plan = _plan(await read_either(request, ScheduleIn, PackedScheduleIn))
-    put = (await submit(request, PutSchedule(name, plan))).outcome
-    schedule = Schedule(name, plan, 0, 0, next_ms=put.next_ms, after_ms=put.after_ms)
-    out = SchedulePutOut(name, put.changed, _times(schedule, NEXT_OCCURRENCES))
+    operation = await read_schedule(request)
+    put = (await submit(request, operation)).outcome
+    schedule = Schedule(operation.schedule, operation.plan, 0, 0, next_ms=put.next_ms, after_ms=put.after_ms)
+    out = SchedulePutOut(schedule.name, put.changed, _times(schedule, NEXT_OCCURRENCES))
     return respond(request, out, 201 if put.created else 200)
 
 

@@ -45,6 +45,7 @@ from trimaran.storage.operations.topics import (
 from trimaran.storage.rights import Right
 
 _DeadLetterQueue = Annotated[QueueName | None, describe("Takes the messages that the queue rejects.")]
+_SnsEnvelope = Annotated[bool, describe("Whether messages that are published through SNS arrive as its notifications.")]
 _DedupScope = Annotated[
     Literal["topic", "group"], describe("Where a FIFO topic compares dedup ids. Defaults to topic.")
 ]
@@ -65,6 +66,7 @@ class SubscriptionIn(RequestBody):
     filter: FilterIn | UnsetType = UNSET
     filter_on: FilterScope = "attributes"
     dead_letter_queue: _DeadLetterQueue = None
+    sns_envelope: _SnsEnvelope = False
 
 
 class TopicPutOut(msgspec.Struct):
@@ -100,6 +102,7 @@ class _Subscribed(msgspec.Struct, kw_only=True):
     filter: dict[str, Any] | None
     filter_on: FilterScope
     dead_letter_queue: _DeadLetterQueue
+    sns_envelope: _SnsEnvelope
 
 
 class SubscriptionPutOut(_Subscribed, kw_only=True):
@@ -143,21 +146,28 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
         filter=json.loads(subscription.filter) if subscription.filter else None,
         filter_on=subscription.filter_on,
         dead_letter_queue=subscription.dead_letter_queue or None,
+        sns_envelope=subscription.enveloped,
         created=timestamp(subscription.created_ms),
         queue_exists=subscription.queue_exists,
     )
 
 
-async def put_topic(request: web.Request) -> web.Response:
-    """Create a topic."""
+async def read_topic(request: web.Request) -> PutTopic:
+    """Validate a request that creates a topic. Raises `Problem`."""
     topic, params = queue_name(request, "topic"), await read(request, TopicIn)
     labels = {}
     if params.dedup_scope is not UNSET:
         if not params.fifo:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
-    outcome = (await submit(request, PutTopic(topic, params.fifo, labels))).outcome
-    return respond(request, TopicPutOut(topic, params.fifo, outcome.changed), 201 if outcome.created else 200)
+    return PutTopic(topic, params.fifo, labels)
+
+
+async def put_topic(request: web.Request) -> web.Response:
+    """Create a topic."""
+    put = await read_topic(request)
+    outcome = (await submit(request, put)).outcome
+    return respond(request, TopicPutOut(put.topic, put.fifo, outcome.changed), 201 if outcome.created else 200)
 
 
 async def list_topics(request: web.Request) -> web.Response:
@@ -179,8 +189,8 @@ async def delete_topic(request: web.Request) -> web.Response:
     return web.Response(status=204, headers={"Server": SERVER})
 
 
-async def put_subscription(request: web.Request) -> web.Response:
-    """Create or replace a subscription."""
+async def read_subscription(request: web.Request) -> PutSubscription:
+    """Validate a request that creates or replaces a subscription. Raises `Problem`."""
     topic, name = queue_name(request, "topic"), queue_name(request, "subscription")
     params = await read_either(request, SubscriptionIn, SubscriptionIn)
     check_queue(params.queue, "$.queue")
@@ -190,18 +200,31 @@ async def put_subscription(request: web.Request) -> web.Response:
     pattern, text = _pattern(params.pattern), ""
     if params.filter is not UNSET and bytes(params.filter) not in (b"null", b"\xc0"):
         text = read_filter(media_type(request), params.filter, params.filter_on, "$.filter")
-    operation = PutSubscription(
-        topic, name, params.queue, pattern, text, params.filter_on, dead_letter_queue=dead_letter_queue or ""
+    return PutSubscription(
+        topic,
+        name,
+        params.queue,
+        pattern,
+        text,
+        params.filter_on,
+        params.sns_envelope,
+        dead_letter_queue=dead_letter_queue or "",
     )
-    outcome = (await submit(request, operation)).outcome
+
+
+async def put_subscription(request: web.Request) -> web.Response:
+    """Create or replace a subscription."""
+    put = await read_subscription(request)
+    outcome = (await submit(request, put)).outcome
     out = SubscriptionPutOut(
-        topic=topic,
-        subscription=name,
-        queue=params.queue,
-        pattern=pattern,
-        filter=json.loads(text) if text else None,
-        filter_on=params.filter_on,
-        dead_letter_queue=dead_letter_queue,
+        topic=put.topic,
+        subscription=put.name,
+        queue=put.queue,
+        pattern=put.pattern,
+        filter=json.loads(put.filter) if put.filter else None,
+        filter_on=put.filter_on,
+        dead_letter_queue=put.dead_letter_queue or None,
+        sns_envelope=put.enveloped,
         changed=outcome.changed,
     )
     return respond(request, out, 201 if outcome.created else 200)

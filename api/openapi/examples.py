@@ -406,6 +406,13 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /v1/queues/hooks/push/resume", response=_TARGET),
     Example("POST /v1/queues/hooks/push/rotate-secret", {"overlap_ms": 3_600_000}),
     Example("DELETE /v1/queues/hooks/push", status=204),
+    # --- checks -------------------------------------------------------------------------------------------------------
+    Example("POST /v1/queues/hooks/check", {"lease_ms": 60_000}, 204),
+    Example("POST /v1/queues/hooks/push/check", {"url": PUSH_URL}, response={"differences": ["url"]}),
+    Example("POST /v1/topics/news/check", {"fifo": True}, 204),
+    Example("POST /v1/topics/news/subscriptions/all/check", {"queue": "hooks"}, 204),
+    Example("POST /v1/schedules/daily/check", {"queue": "hooks", "cron": "0 9 * * *", "message": {"body": "go"}}),
+    Example("POST /v1/quotas/shop-*/check", {"queues": 50}, 204),
     # --- the simple API -----------------------------------------------------------------------------------------------
     Example("POST /send_message", {"message": "Hello, world!"}, 201, {"message_id": 1, "timestamp": _AT}),
     Example(

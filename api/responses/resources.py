@@ -337,6 +337,7 @@ class SubscriptionOut(TypedDict):
     filter: dict[str, Any] | None
     filter_on: Literal["attributes", "body"]
     dead_letter_queue: str | None
+    sns_envelope: bool
     created: str
     queue_exists: bool
 
@@ -353,6 +354,7 @@ class SubscriptionPutOut(TypedDict):
     filter: dict[str, Any] | None
     filter_on: Literal["attributes", "body"]
     dead_letter_queue: str | None
+    sns_envelope: bool
     changed: bool
 
 
@@ -452,6 +454,14 @@ class QuotasOut(TypedDict):
 class QuotaPutOut(TypedDict):
     pattern: str
     limits: QuotaIn
+
+
+class PushCheckOut(TypedDict):
+    differences: list[str]
+
+
+class ScheduleCheckOut(TypedDict):
+    settings: dict[str, Any]
 
 
 class KeyOut(TypedDict):

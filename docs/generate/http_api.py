@@ -29,6 +29,7 @@ _SECTIONS = {
     "topics": "Topics",
     "schedules": "Schedules",
     "push": "Push targets",
+    "checks": "Checks without effect",
     "registrations": "Producers and consumers",
     "problems": "Monitoring",
     "search": "Monitoring",
