@@ -9,6 +9,8 @@ theme:
   font: false  # system fonts: none are fetched from other hosts
   features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
 
+extra_css: [site.css]
+
 markdown_extensions:
   - toc: {permalink: true, toc_depth: 3}
   - pymdownx.superfences:
@@ -75,6 +77,7 @@ nav:
       - operate/encryption.md
       - operate/access-keys.md
       - operate/quotas.md
+      - operate/definitions.md
       - operate/checklist.md
       - operate/monitoring.md
       - operate/console.md

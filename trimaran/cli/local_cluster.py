@@ -15,6 +15,8 @@ import urllib.request
 from pathlib import Path
 
 from trimaran.api.access.sealing import SEAL_KEY, make
+from trimaran.cli.definitions.command import apply_without_loss
+from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.shards.local import create_shards, prefix_of
 from trimaran.cli.terminal.output import CommandError, print_line, print_stderr
 from trimaran.cluster.runtime.process import die_with_parent, python
@@ -92,11 +94,15 @@ class LocalNode:
             return False
 
 
-async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = False, shards: int = 0) -> int:
+async def run_local(
+    nodes: int, data: Path, http_port: int, *, fresh: bool = False, shards: int = 0, apply: Path | None = None
+) -> int:
     """Run the cluster until SIGINT or SIGTERM, and return the exit code. `fresh` deletes its data first.
 
-    The cluster gets at least `shards` data shards.
+    The cluster gets at least `shards` data shards, and the definitions in the file `apply`. Raises `CommandError` if
+    they cannot be applied.
     """
+    definitions = None if apply is None else DefinitionsFile(apply)
     # Check the ports first. Otherwise an already running cluster would answer our readiness probes.
     port = taken_port(nodes, http_port, with_shards=shards > 0)
     if port is not None:
@@ -124,6 +130,9 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
                 print_stderr(f"If {data} is from a run with other --nodes, choose another --data, or add --fresh.")
             return 0 if stopping.is_set() else 1
         placement = await _create_shards(cluster, shards, stopping) if shards else []
+        if definitions and not stopping.is_set():
+            count = await asyncio.to_thread(apply_without_loss, definitions, ",".join(node.url for node in cluster))
+            print_line(f"{definitions.name} is applied (changes: {count:,}).")
         if not stopping.is_set():
             _welcome(cluster, placement)
         await _watch(cluster, stopping)

@@ -33,7 +33,7 @@ trimaran receive orders --ack
 """
 
 EPILOGUE = """Exit codes: 0 success; 1 rejected or failed; 2 invalid usage or configuration; 3 nothing received;
-4 cluster unavailable; 130 interrupted."""
+4 cluster unavailable; 5 `diff` found differences; 130 interrupted."""
 
 
 def _version() -> str:
@@ -79,6 +79,11 @@ COMMANDS = {
         "schedules": ("schedules:schedules", "Send messages by a cron expression or at an interval."),
         "push": ("push.command:push", "Deliver the messages of queues to HTTP endpoints."),
         "redrive": ("redrive:redrive", "Move dead letters back to their queues."),
+    },
+    "Configuration as code": {
+        "export": ("definitions.command:export", "Print the queues and all other definitions as a TOML file."),
+        "diff": ("definitions.command:diff", "Show how the cluster differs from such a file."),
+        "apply": ("definitions.command:apply", "Change the cluster to match such a file."),
     },
     "Users": {
         "audit": ("audit:audit", "Show the audit log."),

@@ -96,6 +96,7 @@ def local(
     data: Annotated[UserPath, Parameter(help="Directory for the nodes' data.")] = Path("trimaran-data"),
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 7700,
     fresh: Annotated[bool, Parameter(help="Delete the data of earlier runs first.")] = False,
+    apply: Annotated[UserPath | None, Parameter(help="TOML file with queues and other definitions to apply.")] = None,
 ) -> int:
     """Run a whole cluster on this machine, each node with its own data, until Ctrl-C.
 
@@ -103,6 +104,7 @@ def local(
     trimaran local
     trimaran local --nodes 1 --data /tmp/try --http-port 9000
     trimaran local --nodes 6 --shards 2
+    trimaran local --apply queues.toml
     ```
     """
     from trimaran.cli.local_cluster import SHARDS_MAX, run_local
@@ -118,4 +120,4 @@ def local(
         raise UsageError("--shards needs at least 3 nodes: try --nodes 6 --shards 2")
     if not 1 <= http_port <= 65_000:
         raise UsageError(f"--http-port {http_port}: choose from 1 to 65000")
-    return asyncio.run(run_local(nodes, data, http_port, fresh=fresh, shards=shards))
+    return asyncio.run(run_local(nodes, data, http_port, fresh=fresh, shards=shards, apply=apply))

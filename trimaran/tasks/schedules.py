@@ -30,7 +30,8 @@ async def sync_schedules(app: App, client: AsyncClient) -> None:
         for name, schedule in schedules.items():
             await _put(client, name, schedule)
         async for stored in _list(client):
-            if stored["schedule"] not in schedules and (task := _periodic_task(app, stored)):
+            is_unknown = stored["schedule"] not in schedules and stored.get("queue") in app.queue_names
+            if is_unknown and (task := periodic_task(stored)):
                 log.warning(
                     "schedule %s enqueues task %s, which is not periodic in this application. If the task was removed, "
                     "run: trimaran schedules delete %s",
@@ -102,9 +103,9 @@ async def _list(client: AsyncClient) -> AsyncIterator[dict[str, Any]]:
         query = f"&after={page[-1]['schedule']}"
 
 
-def _periodic_task(app: App, stored: dict[str, Any]) -> str:
-    """Return the task's name if a worker created this schedule for one of the application's queues."""
-    if stored.get("queue") not in app.queue_names:
+def periodic_task(stored: dict[str, Any]) -> str:
+    """Return the task's name if a worker created this schedule."""
+    if "queue" not in stored:
         return ""
     try:
         task = read_body(stored["message"].get("body", "")).task

@@ -26,6 +26,8 @@ INSPECT_OLD_QUEUE = commands("runbooks.md", "TrimaranQueueOld")
 INSPECT_MESSAGE = commands("runbooks.md", "TrimaranGroupBlocked")
 INSPECT_DEAD_LETTERS = commands("runbooks.md", "TrimaranGivenUp", "reasons")
 REDRIVE = commands("runbooks.md", "TrimaranGivenUp", "retry")
+EXPORT = commands("definitions.md", "Configuration as code")
+PRUNE = commands("definitions.md", "Delete resources")
 follows("load-balancers.md", "Prepare the nodes", steps=2)
 
 
@@ -44,6 +46,19 @@ async def manage_and_monitor(life: Life) -> None:
     await site.run(DOCTOR, codes=(0, 1))  # the applications have dead letters
     await site.run(FIND, {"mails": "urgent"}, codes=(0, 1))  # 1 if nothing matches
     await site.run("trimaran queues delete orders --yes")
+
+
+@procedure()
+async def apply_definitions(life: Life) -> None:
+    """Apply an export of the busy cluster, and then add and prune a queue in a scope of its own."""
+    site, name = life.site, f"defined{life.rng.getrandbits(32)}"
+    if (output := await site.run(EXPORT)).count("No changes.") != 2:
+        raise Violation(f"the cluster differs from its own export: {output}")
+    await site.run(f"echo '[queues.{name}]' | trimaran apply -\ntrimaran send {name} ''")
+    await site.run(f"echo 'scope = \"{name}\"' > queues.toml")
+    if "deletes 1 message" not in (output := await site.run(PRUNE)):
+        raise Violation(f"the plan does not count the message: {output}")
+    await site.run(f"trimaran queues show {name}", codes=(1,))
 
 
 @procedure(weight=0.5)

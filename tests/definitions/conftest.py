@@ -1,0 +1,54 @@
+import asyncio
+import json
+import re
+
+import pytest
+
+from tests.api.declared_types import declared_types
+from tests.api.push_endpoint import pushing
+from trimaran.cli.main import run
+
+__all__ = ["declared_types"]
+GATEWAY_LOG = re.compile(r"^\S*\d{4}-\d\d-\d\d .*\n", re.MULTILINE)
+
+
+class Operator:
+    """Runs commands against a gateway in the same process."""
+
+    def __init__(self, node, endpoint, file, capsys):
+        self.node, self.endpoint, self.file, self._capsys = node, endpoint, file, capsys
+
+    async def run(self, *tokens, code=0):
+        self._capsys.readouterr()
+        found = await asyncio.to_thread(run, tokens)
+        out, self.err = self._capsys.readouterr()
+        self.out = GATEWAY_LOG.sub("", out)
+        assert found == code, self.out + self.err
+        return json.loads(self.out) if "--json" in tokens else self.out + self.err
+
+    async def apply(self, text, *flags, code=0, command="apply"):
+        self.file.write_bytes(text.encode() if isinstance(text, str) else text)
+        return await self.run(command, str(self.file), *flags, code=code)
+
+    async def diff(self, text, *flags, code=0):
+        return await self.apply(text, *flags, code=code, command="diff")
+
+    async def export(self, *flags):
+        """Return the exported file without its comment."""
+        await self.run("export", *flags)
+        return self.out.partition("\n")[2]
+
+    async def http(self, method, path, body=None):
+        async with self.node.http.request(method, f"/v1/{path}", json=body) as response:
+            assert response.ok, await response.text()
+            return await response.json(content_type=None)
+
+    async def send(self, queue, count, **options):
+        await self.http("POST", f"queues/{queue}/messages", {"messages": [{"body": "x", **options}] * count})
+
+
+@pytest.fixture
+async def operator(monkeypatch, capsys, tmp_path):
+    async with pushing() as (node, endpoint):
+        monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
+        yield Operator(node, endpoint, tmp_path / "queues.toml", capsys)

@@ -1,0 +1,1 @@
+"""Configuration as code: `trimaran export`, `trimaran diff` and `trimaran apply`."""

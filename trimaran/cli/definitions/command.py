@@ -1,0 +1,106 @@
+"""`trimaran export`, `trimaran diff` and `trimaran apply`."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import closing
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.cli.definitions.connection import RetryingClient
+from trimaran.cli.definitions.execution import execute
+from trimaran.cli.definitions.losses import messages
+from trimaran.cli.definitions.plan import Plan
+from trimaran.cli.definitions.reader import DefinitionsFile
+from trimaran.cli.definitions.report import print_plan
+from trimaran.cli.definitions.state import ClusterState
+from trimaran.cli.definitions.writer import file_lines
+from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_line, print_stderr, printable
+from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.storage.roles import is_pattern
+
+File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]
+Prune = Annotated[bool, Parameter(help="Also delete the resources in the file's scope that it does not define.")]
+
+
+def export(
+    *,
+    scope: Annotated[tuple[str, ...], Parameter(help="Only names that match this pattern; repeatable.")] = (),
+    url: Url = DEFAULT_URL,
+) -> int:
+    """Print the queues, topics, subscriptions, schedules, quotas and push targets, without defaults and secrets.
+
+    ```
+    trimaran export > queues.toml
+    trimaran export --scope 'shop-*' > shop.toml
+    ```
+    """
+    for pattern in scope:
+        if not is_pattern(pattern):
+            raise UsageError(f"--scope {printable(pattern)}: give one name pattern for each --scope, such as 'shop-*'")
+    with closing(RetryingClient(url)) as client:
+        state = ClusterState(client)
+    # TOML is UTF-8 in every locale.
+    sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(state.managed(scope), scope))
+    if omissions := state.omissions(scope):
+        print_stderr(f"Not exported: {'; '.join(omissions)}")
+    return Exit.DONE
+
+
+def diff(file: File, /, *, prune: Prune = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Check a file, and show the changes that `apply` would make. Exits with 5 if there are any, and 2 for a bad file.
+
+    ```
+    trimaran diff queues.toml
+    trimaran diff queues.toml --prune --json
+    ```
+    """
+    definitions = DefinitionsFile(file)
+    with closing(RetryingClient(url)) as client:
+        plan = Plan(client, definitions, prune=prune)
+    print_plan(plan, json=json)
+    return Exit.DIFFERENT if plan.changes else Exit.DONE
+
+
+def apply(file: File, /, *, prune: Prune = False, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Check a whole file, and then change the cluster to match it. Asks first if that would drop messages.
+
+    ```
+    trimaran apply queues.toml
+    trimaran apply queues.toml --prune
+    ```
+    """
+    definitions = DefinitionsFile(file)
+    with closing(RetryingClient(url)) as client:
+        plan = Plan(client, definitions, prune=prune)
+        print_plan(plan, json=json)
+        sys.stdout.flush()
+        if plan.messages_dropped:
+            confirm(f"This drops up to {messages(plan.messages_dropped)}.", yes=yes)
+        _execute(client, plan)
+    if plan.changes and not json:
+        print_line("Applied.")
+    return Exit.DONE
+
+
+def apply_without_loss(definitions: DefinitionsFile, url: str) -> int:
+    """Apply a file unless that would drop messages, and return the number of changes. Raises `CommandError`."""
+    with closing(RetryingClient(url)) as client:
+        plan = Plan(client, definitions, prune=False)
+        if plan.messages_dropped:
+            remedy = "Add --fresh, or start without --apply and run trimaran apply"
+            raise UsageError(f"{definitions.name} would drop up to {messages(plan.messages_dropped)}. {remedy}")
+        _execute(client, plan)
+    return len(plan.changes)
+
+
+def _execute(client: RetryingClient, plan: Plan) -> None:
+    secrets: dict[str, str] = {}
+    try:
+        execute(client, plan, secrets)
+    finally:
+        for queue, secret in sorted(secrets.items()):
+            hidden = f"not shown outside a terminal. Get a new one: trimaran push rotate-secret {queue}"
+            print_stderr(f"signing secret of {queue}: {secret if sys.stderr.isatty() else hidden}")

@@ -1,0 +1,68 @@
+"""Sends many requests in parallel, with retries and progress lines."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from typing import TypeVar
+
+import msgspec
+
+from trimaran.cli.definitions.resources import Fields
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import CommandError, print_stderr
+
+REQUESTS_IN_FLIGHT = 32
+RETRY_TIMEOUT_S = 30.0
+PROGRESS_INTERVAL_S = 2.0
+_encode = msgspec.json.Encoder(decimal_format="number").encode
+_T = TypeVar("_T")
+_R = TypeVar("_R")
+
+
+class OldNodeError(CommandError):
+    """A node's release lacks a route or a field that these commands need."""
+
+    def __init__(self) -> None:
+        super().__init__("this needs nodes of release 0.3.0 or later: upgrade them, or name such a node with --url")
+
+
+class RetryingClient(Client):
+    """A client that outlasts failovers and rate limits, but fails at once if its first request does."""
+
+    def __init__(self, urls: str) -> None:
+        """Raises `CommandError`."""
+        super().__init__(urls)
+        self.request("GET", "/healthz")
+        self._nodes.retry_timeout_s = RETRY_TIMEOUT_S
+
+
+def as_body(fields: Fields) -> msgspec.Raw:
+    """Encode a request, with every digit of the file's numbers."""
+    return msgspec.Raw(_encode(fields))
+
+
+class Progress:
+    """Runs calls in parallel, and reports how many of `total` have succeeded."""
+
+    def __init__(self, label: str, total: int) -> None:
+        self._label, self._total, self._reported_s = label, total, time.monotonic()
+        self.done = 0
+
+    def run(self, function: Callable[[_T], _R], items: Collection[_T]) -> list[_R]:
+        """Return the results in order. After an exception, calls that have begun are finished and counted."""
+        pool = ThreadPoolExecutor(REQUESTS_IN_FLIGHT)
+        futures = []
+        try:
+            for item in items:
+                futures.append(pool.submit(function, item))  # kept if this loop is interrupted
+            for count, future in enumerate(as_completed(futures), self.done + 1):
+                future.result()
+                if time.monotonic() - self._reported_s >= PROGRESS_INTERVAL_S:
+                    self._reported_s = time.monotonic()
+                    print_stderr(f"{self._label}: {count:,} of {self._total:,}")
+        finally:
+            pool.shutdown(cancel_futures=True)
+            self.done += sum(not each.cancelled() and each.exception() is None for each in futures)
+        return [future.result() for future in futures]

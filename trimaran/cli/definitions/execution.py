@@ -1,0 +1,74 @@
+"""Carries out a plan, in an order that leaves every reference valid if it stops at any point."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import groupby
+
+from trimaran.cli.definitions.changes import Change
+from trimaran.cli.definitions.connection import Progress, as_body
+from trimaran.cli.definitions.plan import Plan
+from trimaran.cli.definitions.resources import Resource, references
+from trimaran.cli.definitions.writer import dotted
+from trimaran.cli.terminal.client import Client, Refused
+from trimaran.cli.terminal.output import CommandError, print_stderr
+
+DEAD_LETTER_DEPTH_MAX = 16
+"""The length up to which chains of dead-letter queues are ordered. They may also be cycles."""
+_KINDS = ("queue", "topic", "subscription", "schedule", "push")
+_OUTDATED = {
+    "queue-changed": "messages have arrived since the plan was made, so the queue was kept. Stop its producers",
+    "queue-exists": "the queue was created after the plan was made",
+    "settings-changed": "the queue's settings were changed after the plan was made",
+}
+
+
+def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
+    """Make the changes, and add the signing secrets that nodes generate to `secrets`. Raises `CommandError`."""
+    progress, stage = Progress("changes made", len(plan.changes)), partial(_stage, plan)
+    try:
+        for _, changes in groupby(sorted(plan.changes, key=stage), stage):
+            progress.run(partial(_make, client, secrets), list(changes))
+    except (CommandError, KeyboardInterrupt):
+        print_stderr(
+            f"Stopped after {progress.done:,} of {len(plan.changes):,} changes. Apply the file again for the rest."
+        )
+        raise
+
+
+def _stage(plan: Plan, change: Change) -> tuple[int, int, int]:
+    """Order the changes. Quotas are raised first and imposed last, so that they refuse none of the others.
+
+    Deletions follow creations, so that a renamed subscription misses no message.
+    """
+    resource = change.resource
+    if resource.kind == "quota":
+        old, new = plan.state.definitions.get(resource, {}), plan.final.get(resource, {})
+        is_raised = any(name not in new or new[name] > limit for name, limit in old.items())
+        return 0 if is_raised else 3, 0, 0
+    if change.action == "delete":
+        return 2, -_KINDS.index(resource.kind), 0
+    return 1, _KINDS.index(resource.kind), _dead_letter_depth(plan, resource) if resource.kind == "queue" else 0
+
+
+def _dead_letter_depth(plan: Plan, queue: Resource) -> int:
+    for depth in range(DEAD_LETTER_DEPTH_MAX):
+        if (target := references(plan.final.get(queue, {})).get("dead_letter_queue")) is None:
+            return depth
+        queue = target
+    return DEAD_LETTER_DEPTH_MAX
+
+
+def _make(client: Client, secrets: dict[str, str], change: Change) -> None:
+    resource = change.resource
+    only_new = change.action == "create" and resource.kind == "queue"
+    for method, body, suffix in change.requests:
+        content = None if body is None else as_body(body)
+        try:
+            response = client.request(method, resource.path + suffix, content, returns=dict, only_new=only_new)
+        except Refused as refused:
+            if method == "DELETE" and refused.slug.endswith("-not-found"):
+                return
+            raise CommandError(f"{dotted(resource.table)}: {_OUTDATED.get(refused.slug, refused)}") from refused
+        if response and "secret" in response:
+            secrets[resource.name] = response["secret"]

@@ -1,0 +1,57 @@
+"""Counts the messages that a change of a queue drops. `docs/use/message-lifetime.md` has the rules."""
+
+from __future__ import annotations
+
+import time
+
+from trimaran.api.input.values import parse_time
+from trimaran.api.responses import PageOut, QueueOut
+from trimaran.cli.definitions.changes import Loss
+from trimaran.cli.definitions.resources import Fields
+from trimaran.cli.terminal.client import Client, path_of
+
+
+def loss_by_deletion(queue: QueueOut) -> Loss | None:
+    """Return the loss if the queue is deleted."""
+    return Loss(count, f"deletes {messages(count)}") if (count := _stored(queue)) else None
+
+
+def loss_by_update(client: Client, queue: QueueOut, changed: Fields) -> Loss | None:
+    """Return the loss if the queue gets the `changed` settings."""
+    old, new, stored = queue["settings"], queue["settings"] | changed, _stored(queue)
+    causes: dict[str, int] = {}
+    if stored and new["on_expiry"] == "drop" and (new["retention_ms"] < old["retention_ms"] or "on_expiry" in changed):
+        causes["older than the retention"] = min(stored, _count_older(client, queue, new["retention_ms"]))
+    if new["overflow"] == "drop_oldest" and changed.keys() & {"overflow", "messages_max", "bytes_max"}:
+        excess = max(0, stored - new["messages_max"]) if new["messages_max"] else 0
+        causes["above the limit, at the next send"] = stored if 0 < new["bytes_max"] < queue["bytes"] else excess
+    if 0 < new["delete_unused_after_ms"] < (old["delete_unused_after_ms"] or float("inf")):
+        causes["if the queue stays unused"] = stored
+    described = [f"up to {messages(count)} {cause}" for cause, count in causes.items() if count]
+    return Loss(min(stored, sum(causes.values())), f"drops {', and '.join(described)}") if described else None
+
+
+def messages(count: int) -> str:
+    """Return a number of messages in words."""
+    return "1 message" if count == 1 else f"{count:,} messages"
+
+
+def _stored(queue: QueueOut) -> int:
+    return queue["ready"] + queue["leased"] + queue["delayed"] + queue["dead"]
+
+
+def _count_older(client: Client, queue: QueueOut, age_ms: int) -> int:
+    """Count the ids from the first to the last message of that age. Ids rise with time, so a bisection finds them."""
+    cutoff_s, path = time.time() - age_ms / 1000, path_of("queue", queue["queue"], "messages")
+
+    def next_old_id(after: int) -> int:
+        page = client.request("GET", f"{path}?after={after}&limit=1", returns=PageOut)["messages"]
+        return page[0]["message_id"] if page and parse_time(page[0]["timestamp"]).timestamp() <= cutoff_s else 0
+
+    if not (first := next_old_id(0)):
+        return 0
+    low, high = first, queue["last_id"]
+    while low < high:
+        middle = (low + high) // 2
+        low, high = (found, high) if (found := next_old_id(middle)) else (low, middle)
+    return low - first + 1

@@ -1,0 +1,118 @@
+"""Compares a file with a cluster, and has a node check each definition that differs."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+
+from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
+from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
+from trimaran.cli.definitions.consistency import conflicts
+from trimaran.cli.definitions.losses import loss_by_deletion, loss_by_update
+from trimaran.cli.definitions.push import plan_target
+from trimaran.cli.definitions.reader import DefinitionsFile
+from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, Resource, definition, references
+from trimaran.cli.definitions.state import ClusterState
+from trimaran.cli.terminal.client import Client, Refused
+from trimaran.cli.terminal.output import UsageError
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
+
+
+class Plan:
+    """The changes that make a cluster match a file.
+
+    `final` has all definitions after the changes, and `extra` the resources that only `prune` would delete.
+    """
+
+    def __init__(self, client: Client, file: DefinitionsFile, *, prune: bool) -> None:
+        """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`."""
+        if prune and not file.resources and file.scope == ["*"]:  # as a failed export leaves it
+            raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
+        self._client, self.file, self.state = client, file, ClusterState(client)
+        unwanted = self.state.managed(file.scope).keys() - file.resources.keys()
+        deleted, self.extra = (unwanted, set()) if prune else (set(), unwanted)
+        self.final = {each: fields for each, fields in self.state.definitions.items() if each not in deleted}
+        self.final |= {each: self._wanted(each) for each in file.resources}
+        results = Progress("definitions checked", len(file.resources)).run(self._try_planning, file.resources)
+        file.reject([*(each for each in results if isinstance(each, InvalidError)), *conflicts(self.state, self.final)])
+        changes = [*(each for each in results if isinstance(each, Change)), *map(self._deletion, deleted)]
+        self.changes = sorted(changes, key=lambda change: change.resource.position)
+
+    @property
+    def messages_dropped(self) -> int:
+        """An upper bound for the messages that the changes drop."""
+        return sum(change.loss.messages for change in self.changes if change.loss)
+
+    def _wanted(self, resource: Resource) -> Fields:
+        given = self.file.resources[resource]
+        if resource.kind == "push":
+            return given
+        # A deployment must not end a pause that an operator has begun.
+        return definition(resource.kind, {"paused": "paused" in self.state.definitions.get(resource, {})} | given)
+
+    def _try_planning(self, resource: Resource) -> Change | InvalidError | None:
+        try:
+            return self._plan(resource, self.state.definitions.get(resource), self.final[resource])
+        except InvalidError as error:
+            return error
+
+    def _plan(self, resource: Resource, old: Fields | None, new: Fields) -> Change | None:
+        if resource.kind == "push":
+            return plan_target(resource, old, new, partial(self._check, resource))
+        if old is not None and not changed_fields(old, new):
+            return None
+        body, response = new, self._check(resource, new)
+        if resource.kind == "schedule":  # a node stores time zones, cron expressions and bodies in one spelling
+            new = definition("schedule", response["settings"])
+        elif resource.kind == "topic" and "fifo" in new:  # an omitted dedup_scope would keep its value
+            body = DEFAULTS["topic"] | new
+        if old is None:
+            return Change("create", resource, [Request("PUT", body)], diff_lines({}, new, list(new)))
+        if not (names := changed_fields(old, new)):
+            return None
+        if resource.kind == "queue":
+            return self._queue_update(resource, names, diff_lines(old, new, names))
+        return Change("update", resource, [Request("PUT", body)], diff_lines(old, new, names))
+
+    def _queue_update(self, resource: Resource, names: list[str], lines: list[str]) -> Change:
+        queue, new = self.state.queues[resource.name], DEFAULTS["queue"] | self.final[resource]
+        settings, changed = queue["settings"], {name: new[name] for name in names}
+        if "attempts_max" in changed:
+            changed["tags"] = new["tags"]
+        elif "tags" in changed and DEFAULT_ATTEMPTS_TAG in settings["tags"]:
+            changed["tags"] = new["tags"] | {DEFAULT_ATTEMPTS_TAG: settings["tags"][DEFAULT_ATTEMPTS_TAG]}
+        # The loss also depends on settings that stay, so all must be as they were read.
+        request = Request("PATCH", changed | {"instead_of": settings})
+        return Change("update", resource, [request], lines, loss_by_update(self._client, queue, changed))
+
+    def _deletion(self, resource: Resource) -> Change:
+        if resource.kind != "queue":
+            return Change("delete", resource, [Request("DELETE")], [])
+        queue = self.state.queues[resource.name]
+        request = Request("DELETE", suffix=f"?last_id={queue['last_id']}")
+        return Change("delete", resource, [request], [], loss_by_deletion(queue))
+
+    def _check(self, resource: Resource, body: Fields) -> Fields:
+        """Return a node's response to the check of a request. Raises `InvalidError`."""
+        try:
+            return self._client.request("POST", f"{resource.path}/check", as_body(body), returns=dict)
+        except UnicodeEncodeError:
+            raise InvalidError(resource.table, "a value is not valid Unicode: remove its lone surrogate") from None
+        except Refused as refused:
+            if refused.status in (404, 405):
+                raise OldNodeError from refused
+            if refused.status not in (400, 403, 409, 413):
+                raise
+            raise _as_invalid(resource, body, refused.problem) from refused
+
+
+def _as_invalid(resource: Resource, body: Fields, problem: Fields) -> InvalidError:
+    """Express a node's refusal in the file's terms."""
+    field, remedy = problem.get("field", ""), problem.get("remedy", "")
+    detail = problem.get("detail", "").removeprefix(f"{field}: ").rstrip(".")
+    if field.endswith("_ms") and "limit" in problem:
+        detail += " (in milliseconds)"
+    keys = [key.removesuffix("_ms") for key in re.findall(r"[./]([^./\[]+)", field)]
+    if problem.get("type", "").endswith(":different-shards"):
+        keys = [name for name, target in references(body).items() if target.name in detail.split()][-1:]
+    return InvalidError((*resource.table, *keys), detail if "openapi" in remedy else f"{detail}. {remedy}".strip())

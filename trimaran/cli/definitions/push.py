@@ -1,0 +1,91 @@
+"""Exports and plans push targets. Their credentials cannot be read, so a node compares them with the file's."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from urllib.parse import urlsplit
+from zlib import crc32
+
+from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
+from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, Resource, Variable, definition
+from trimaran.cli.definitions.writer import assignment, dotted
+
+_CREDENTIALS = ("url", "secret", "headers")
+_MAY_HOLD_SECRET = re.compile(r"[@?]|//[^/]*/.*?(?=[\w-]{16})[\w-]*[A-Z\d]")
+"""Matches a URL with a user, a query, or a long word with capitals or digits in its path."""
+
+
+def exported_target(target: Fields) -> Fields:
+    """Return the definition of a listed target, with a variable in place of each credential."""
+    queue = target["queue"]
+    if not re.fullmatch(r"[a-z0-9-]+", queue):  # a-b, a_b and A-B must not share their credentials
+        queue += f"_{crc32(queue.encode()):08x}"
+
+    def variable(part: str) -> Variable:
+        return Variable(re.sub(r"\W", "_", f"PUSH_{queue}_{part}").upper())
+
+    url = target["url"]
+    fields: Fields = {"url": url if url and not _MAY_HOLD_SECRET.search(url) else variable("url")}
+    if target["header_names"]:
+        fields["headers"] = {name: variable(f"header_{name}") for name in target["header_names"]}
+    return fields | _settings(target)
+
+
+def unset_variables(fields: Fields) -> list[str]:
+    """Return the variables of a target that have no value."""
+    values = (fields.get("url"), fields.get("secret"), *fields.get("headers", {}).values())
+    return [each.name for each in values if isinstance(each, Variable) and each.value is None]
+
+
+def plan_target(
+    resource: Resource, old: Fields | None, new: Fields, check: Callable[[Fields], Fields]
+) -> Change | None:
+    """Return the change of a target, if it needs one. An unset variable keeps its value. Raises `InvalidError`."""
+    if "url" not in new:
+        raise InvalidError(resource.table, 'a push target needs a URL: add url = "https://app.example/hook"')
+    before, headers = old or {}, new.get("headers", {})
+    body = _resolved(DEFAULTS["push"] | new) | {"headers": _resolved(headers)}
+    differences, old_headers = check(body)["differences"], before.get("headers", {})
+    added = [name for name in headers if name not in old_headers or f"headers.{name}" in differences]
+    removed = [name for name in old_headers if name not in headers]
+    if old is None:
+        _require(resource, new, "a new target needs")
+    elif added or removed or "url" in differences:
+        _require(resource, {"headers": headers}, "a change of the URL or of a header needs all headers, including")
+    else:
+        del body["headers"]
+
+    lines = []
+    if "url" in differences:
+        lines += [f"- {assignment('url', before['url'])}"] if isinstance(before.get("url"), str) else []
+        lines.append(f"+ {assignment('url', _without_secret(new['url']))}")
+    lines += [f"{sign} {dotted(('headers', name))}" for sign, names in (("-", removed), ("+", added)) for name in names]
+    lines += diff_lines(_settings(before), _settings(new), changed_fields(_settings(before), _settings(new)))
+    secret = body.pop("secret", None) if old else None
+    requests = [Request("PUT", body)] if lines or old is None else []
+    if "secret" in differences:
+        lines.append("+ secret (the current one also signs for another day)" if old else "+ secret")
+        requests += [Request("POST", {"secret": secret}, "/rotate-secret")] if old else []
+    return Change("update" if old else "create", resource, requests, lines) if requests else None
+
+
+def _settings(fields: Fields) -> Fields:
+    return definition("push", {name: value for name, value in fields.items() if name not in _CREDENTIALS})
+
+
+def _resolved(fields: Fields) -> Fields:
+    values = {name: each.value if isinstance(each, Variable) else each for name, each in fields.items()}
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _require(resource: Resource, fields: Fields, reason: str) -> None:
+    if unset := unset_variables(fields):
+        raise InvalidError(resource.table, f"{reason} {', '.join(unset)}: set that in the environment")
+
+
+def _without_secret(url: str | Variable) -> str | Variable:
+    if isinstance(url, Variable) or not _MAY_HOLD_SECRET.search(url):
+        return url
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/****"

@@ -1,0 +1,149 @@
+"""Reads a definitions file, and reports its errors by line."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from pathlib import Path
+
+from trimaran.api.input.text import BYTE_ORDER_MARK, split_lines
+from trimaran.cli.definitions.lines import KeyLines
+from trimaran.cli.definitions.resources import (
+    DEFAULTS,
+    NESTED_DEFAULTS,
+    SECTIONS,
+    Fields,
+    InvalidError,
+    KeyPath,
+    Resource,
+)
+from trimaran.cli.definitions.values import convert, unknown_key
+from trimaran.cli.definitions.writer import dotted
+from trimaran.cli.terminal.files import STANDARD_INPUT, read_text
+from trimaran.cli.terminal.output import UsageError, printable
+from trimaran.storage.options import SCHEDULE_NAME
+from trimaran.storage.roles import is_pattern, matcher
+from trimaran.storage.settings import NAME_REMEDY, QUEUE_NAME, TOPIC_NAME
+
+ERRORS_SHOWN_MAX = 50
+_NAMES: dict[str, tuple[Callable[[str], object], str]] = {
+    "queue": (QUEUE_NAME.fullmatch, NAME_REMEDY),
+    "subscription": (QUEUE_NAME.fullmatch, NAME_REMEDY),
+    "topic": (TOPIC_NAME.fullmatch, NAME_REMEDY.replace("80", "256")),
+    "schedule": (SCHEDULE_NAME.fullmatch, "Use 1 to 80 characters from A-Z, a-z, 0-9, _ and -."),
+    "quota": (is_pattern, 'Use a pattern in quotes, as in [quotas."shop-*"], or the id of an access key.'),
+}
+_SYNTAX_HINTS = {
+    r"[“”‘’]": "Replace the typographic quotes with straight ones",
+    r"\u00a0": "Replace the non-breaking spaces",
+    r"^(<{7}|={7}|>{7})": "Resolve the merge conflict",
+    r"^\s*\[[^\"']*\*": 'Put a pattern in quotes, as in [quotas."shop-*"]',
+    r"=\s*(?i:true|false)(?<!true)(?<!false)\b": "Write true and false in lower case",
+    r"^[^=]*=\s*(?!true|false)[\d.]*\s*(?!true|false)[A-Za-z]": 'Put text, durations and sizes in quotes, as in "30s"',
+}
+
+
+class DefinitionsFile:
+    """A file's resources, with the fields that it gives them, and the name patterns that it is responsible for."""
+
+    def __init__(self, path: Path) -> None:
+        """Read the file, and check everything that needs no cluster. Raises `UsageError`."""
+        self.name = "standard input" if path == STANDARD_INPUT else printable(str(path))
+        # Concatenated files have a byte order mark at the start of each.
+        self._text = "\n".join(line.removeprefix(BYTE_ORDER_MARK) for line in split_lines(read_text(path)))
+        self._errors: list[InvalidError] = []
+        self.resources: dict[Resource, Fields] = {}
+        document = self._parse()
+        self.scope = self._read_scope(document.pop("scope", "*"))
+        for section, tables in document.items():
+            if section not in SECTIONS:
+                self._errors.append(InvalidError((section,), unknown_key(section, [*SECTIONS, "scope"])))
+                continue
+            for name, table in self._table((section,), tables).items():
+                self._read(Resource(SECTIONS[section], name), table)
+        self.reject(self._errors)
+
+    def reject(self, errors: Sequence[InvalidError]) -> None:
+        """Raise a `UsageError` that lists `errors` with their lines, if there are any."""
+        if not errors:
+            return
+        lines = KeyLines(self._text)
+        found = sorted((lines.line_of(error.path), dotted(error.path), str(error)) for error in errors)
+        shown = [f"{self.name}{f':{line}' if line else ''}: {key}: {printable(text)}" for line, key, text in found]
+        if len(shown) > ERRORS_SHOWN_MAX:
+            shown[ERRORS_SHOWN_MAX:] = [f"and {len(shown) - ERRORS_SHOWN_MAX:,} more"]
+        raise UsageError("\n".join((f"{self.name} cannot be applied, and nothing was changed", *shown)))
+
+    def _parse(self) -> Fields:
+        try:
+            return tomllib.loads(self._text, parse_float=Decimal)
+        except RecursionError:
+            raise UsageError(f"{self.name} is nested too deeply: use fewer levels of tables and arrays") from None
+        except (ValueError, ArithmeticError) as error:
+            lines, position = self._text.split("\n"), re.search(r"at line (\d+)", str(error))
+            line = int(position[1]) if position else len(lines)
+            hints = [hint for pattern, hint in _SYNTAX_HINTS.items() if re.search(pattern, lines[line - 1])]
+            cause = ". ".join((printable(str(error)), *hints[:1]))
+            raise UsageError(f"{self.name}:{line}: this is not valid TOML: {cause}") from None
+
+    def _read_scope(self, value: object) -> list[str]:
+        patterns = value if isinstance(value, list) else [value]
+        if patterns and all(isinstance(each, str) and is_pattern(each) for each in patterns):
+            return list(map(str, patterns))
+        self._errors.append(InvalidError(("scope",), 'expected a list of name patterns, such as ["shop-*"]'))
+        return []
+
+    def _table(self, path: KeyPath, value: object) -> Fields:
+        if isinstance(value, dict):
+            return value
+        header = dotted((*path, "NAME") if path[-1] in (*SECTIONS, "subscriptions") else path)
+        self._errors.append(InvalidError(path, f"expected a table: begin it with a line [{header}]"))
+        return {}
+
+    def _read(self, resource: Resource, value: object) -> None:
+        path, table = resource.table, self._table(resource.table, value)
+        if error := self._name_error(resource, table):
+            self._errors.append(error)
+            return
+        nested = {"queue": ["push"], "topic": ["subscriptions"]}.get(resource.kind, [])
+        if resource.kind == "queue" and "push" in table:
+            self._read(Resource("push", resource.name), table.pop("push"))
+        if resource.kind == "topic":
+            for name, each in self._table((*path, "subscriptions"), table.pop("subscriptions", {})).items():
+                self._read(Resource("subscription", resource.name, name), each)
+        self.resources[resource] = self._fields(path, table, DEFAULTS[resource.kind] | dict.fromkeys(nested))
+
+    def _name_error(self, resource: Resource, table: Fields) -> InvalidError | None:
+        if resource.kind == "push":
+            return None
+        path, (is_valid, remedy) = resource.table, _NAMES[resource.kind]
+        if not is_valid(path[-1]):
+            return InvalidError(path, f"this is not a valid name. {remedy}")
+        if isinstance(table.get("fifo"), dict):
+            header = dotted((*path[:-1], f"{path[-1]}.fifo"))
+            return InvalidError((*path, "fifo"), f"a name with a dot needs quotes: write [{header}]")
+        if not matcher(self.scope)(resource.name):
+            return InvalidError(path, "this name is outside the file's scope: rename it, or add a pattern to scope")
+        return None
+
+    def _fields(self, path: KeyPath, table: Fields, defaults: Fields) -> Fields:
+        fields: Fields = {}
+        for key, value in table.items():
+            spelling = key.replace("-", "_")
+            name, place = spelling if spelling in defaults else f"{spelling}_ms", (*path, key)
+            if name not in defaults:
+                is_scope = key == "scope"
+                cause = "scope must come before the first table" if is_scope else unknown_key(spelling, defaults)
+                self._errors.append(InvalidError(place, cause))
+            elif name in fields:
+                self._errors.append(InvalidError(place, "this is also set under another spelling: remove one"))
+            elif name in NESTED_DEFAULTS:
+                fields[name] = self._fields(place, self._table(place, value), NESTED_DEFAULTS[name])
+            else:
+                try:
+                    fields[name] = convert(spelling, name, value, defaults[name])
+                except ValueError as error:
+                    self._errors.append(InvalidError(place, str(error)))
+        return fields

@@ -1,0 +1,118 @@
+"""The kinds of resource that a definitions file holds, with their fields and defaults.
+
+A *definition* is a resource's fields, under the names of the HTTP API and without those that have their default.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from trimaran.cli.terminal.client import path_of
+from trimaran.storage.records.push import PushSettings
+from trimaran.storage.settings import Backoff, QueueSettings, Rate
+
+Kind = Literal["queue", "push", "topic", "subscription", "schedule", "quota"]
+Fields = dict[str, Any]
+KeyPath = tuple[str, ...]
+"""The keys that lead to a table or a value of the file."""
+
+SECTIONS: dict[str, Kind] = {"queues": "queue", "topics": "topic", "schedules": "schedule", "quotas": "quota"}
+_PUSH = PushSettings(b"")
+DEFAULTS: dict[Kind, Fields] = {
+    "queue": msgspec.structs.asdict(QueueSettings()),
+    "push": dict.fromkeys(("url", "secret"))
+    | {"headers": {}, "timeout_ms": _PUSH.timeout_ms, "concurrency": _PUSH.concurrency, "format": _PUSH.format},
+    "topic": {"fifo": False, "dedup_scope": "topic"},
+    "subscription": dict.fromkeys(("queue", "dead_letter_queue", "filter"))
+    | {"filter_on": "attributes", "pattern": "#", "sns_envelope": False},
+    "schedule": dict.fromkeys(("queue", "topic", "cron", "every_ms"))
+    | {"time_zone": "UTC", "routing_key": "", "overlap": "allow", "catch_up": "one", "paused": False, "message": None},
+    "quota": dict.fromkeys(("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s"), 0),
+}
+NESTED_DEFAULTS: dict[str, Fields] = {
+    "backoff": msgspec.structs.asdict(Backoff()),
+    **dict.fromkeys(("rate", "group_rate"), msgspec.structs.asdict(Rate(0))),
+    "message": dict.fromkeys(("body", "body_json", "body_base64", "group", "key", "dedup_id", "producer"))
+    | {"attributes": {}, "attribute_types": {}, "priority": None, "unique": False, "delay_ms": None, "ttl_ms": None},
+}
+"""The fields that are tables of settings. Other tables, such as tags, hold the user's own names."""
+REFERENCES: dict[str, Kind] = {"queue": "queue", "dead_letter_queue": "queue", "topic": "topic"}
+"""The fields that name another resource."""
+
+
+class Resource(NamedTuple):
+    """A resource's identity. The `name` of a push target is its queue's, and that of a subscription its topic's."""
+
+    kind: Kind
+    name: str
+    subscription: str = ""
+
+    @property
+    def parent(self) -> Resource | None:
+        """The queue of a push target, or the topic of a subscription."""
+        if self.kind in ("push", "subscription"):
+            return Resource("queue" if self.kind == "push" else "topic", self.name)
+        return None
+
+    @property
+    def table(self) -> KeyPath:
+        """Its table in the file."""
+        if self.parent is None:
+            return f"{self.kind}s", self.name
+        return *self.parent.table, *(("push",) if self.kind == "push" else ("subscriptions", self.subscription))
+
+    @property
+    def path(self) -> str:
+        """Its path in the HTTP API."""
+        return path_of((self.parent or self).kind, *self.table[1:])
+
+    @property
+    def position(self) -> tuple[int, KeyPath]:
+        """The sort key for files and plans."""
+        return list(SECTIONS).index(self.table[0]), self.table
+
+
+@dataclass(frozen=True)
+class Variable:
+    """A credential that comes from the environment. `value` is None if the variable is unset or empty."""
+
+    name: str
+    value: str | None = field(default=None, repr=False)
+
+
+class InvalidError(Exception):
+    """A table or a value of the file is not valid. The message has the cause and the remedy."""
+
+    def __init__(self, path: KeyPath, message: str) -> None:
+        super().__init__(message)
+        self.path = path
+
+
+def definition(kind: Kind, fields: Mapping[str, Any]) -> Fields:
+    """Return the settings among `fields` that differ from their defaults."""
+    return _without_defaults(fields, DEFAULTS[kind])
+
+
+def _without_defaults(fields: Mapping[str, Any], defaults: Fields) -> Fields:
+    return {
+        name: _without_defaults(fields[name], NESTED_DEFAULTS[name]) if name in NESTED_DEFAULTS else fields[name]
+        for name, default in defaults.items()
+        if name in fields and not is_same(fields[name], default)
+    }
+
+
+def is_same(one: object, other: object) -> bool:
+    """Compare two values as JSON, in which true is not 1. Numbers count with the precision that a node returns."""
+    if type(one) is type(other) and not (one and isinstance(one, dict | list)):
+        return one == other
+    return json.dumps(one, sort_keys=True, default=float) == json.dumps(other, sort_keys=True, default=float)
+
+
+def references(fields: Fields) -> dict[str, Resource]:
+    """Return the resources that a definition names, by field."""
+    return {name: Resource(kind, fields[name]) for name, kind in REFERENCES.items() if type(fields.get(name)) is str}
