@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 
 import msgspec
@@ -163,6 +163,16 @@ class Gateways:
         """Close the connections of gateways that do not support `level`."""
         for gateway in list(self._connected):
             if gateway.peer is not None and gateway.peer.level_max < level:
+                gateway.close()
+
+    def close_foreign(self, cluster: str, local: Container[Connection]) -> None:
+        """Close the connections of gateways that presented another id than `cluster`, except the `local` ones.
+
+        A blank replica accepts the gateways of other blank nodes. If they stayed after it has joined a cluster, they
+        would read the shard map too early, and dial the data shards with their provisional id from then on.
+        """
+        for gateway in list(self._connected):
+            if gateway not in local and gateway.peer is not None and gateway.peer.cluster != cluster:
                 gateway.close()
 
     def close_all(self) -> None:

@@ -87,6 +87,7 @@ class ReplicaProcess:
             assignment.peers,
             replica=lambda: self._replica,
             peers=lambda: self._peers,
+            on_joined=lambda cluster: self._gateways.close_foreign(cluster, self._local),
             gateways=assignment.gateways,
         )
         self._lifecycle = Lifecycle(

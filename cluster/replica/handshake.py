@@ -41,11 +41,12 @@ class Handshake:
         *,
         replica: Callable[[], Replica | RepairStub],
         peers: Callable[[], Peers],
+        on_joined: Callable[[str], None],
         gateways: Callable[[], Collection[str] | None] = lambda: None,
     ) -> None:
-        """`gateways()` returns `LocalView.gateways`."""
+        """`gateways()` returns `LocalView.gateways`. `on_joined` gets the id of an existing cluster on joining."""
         self._node, self._shard, self._configured, self._gateways = node, shard, configured, gateways
-        self._replica, self._peers = replica, peers
+        self._replica, self._peers, self._on_joined = replica, peers, on_joined
         self._hellos: dict[str, Hello] = {}
         """The latest hello of each replica, as received on its incoming connection."""
         self._conflicts: dict[str, tuple[str, Refusal]] = {}
@@ -182,6 +183,8 @@ class Handshake:
         cluster = self._hellos[node].cluster if node is not None else self._found_cluster()
         _log.info("joined cluster", cluster=cluster, by=node or "founding")
         self._peers().announce(msgspec.structs.replace(self.hello(), cluster=cluster, blank=False))
+        if node is not None and self._hellos[node].initialized:
+            self._on_joined(cluster)
         return cluster
 
     def _found_cluster(self) -> str:

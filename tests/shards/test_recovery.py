@@ -151,3 +151,30 @@ async def test_survivor_that_missed_a_split_prevails_over_a_returning_majority(t
         await has_messages(cluster, "n1", "a", 0)
         await has_messages(cluster, "n3", "b", 1)
         assert [each["queue"] for each in (await cluster.ok("n2", "GET", "/v1/queues"))["queues"]] == ["a", "b"]
+
+
+@pytest.mark.processes
+@pytest.mark.extended
+async def test_replacements_that_start_together_reach_the_data_shards_once_they_are_added(tmp_path):
+    async with ShardedCluster(tmp_path, 1, extra=("--store-bytes-max", str(256 * 2**20))) as cluster:
+        await cluster.change("enable")
+        await cluster.ok("n1", "PUT", "/v1/queues/a", {})
+        first, second = cluster.new_node("n2"), cluster.new_node("n3")
+        first.argv[-1] = second.argv[-1]  # with the same peers, empty nodes accept each other's gateways
+        first.start()
+        second.start()
+
+        async def have_met() -> bool:
+            status, found = await cluster.call("n3", "GET", "/v1/cluster")
+            return status == 200 and any(each["name"] == "n2" and each["reachable"] for each in found["nodes"])
+
+        await eventually(have_met, "the gateway of n3 is connected to n2")
+        for node in (first, second):
+
+            async def is_added(node=node) -> bool:
+                path = f"/v1/cluster/members/{node.name}"
+                return (await cluster.call("n1", "PUT", path, {"address": node.raft}))[0] == 200
+
+            await eventually(is_added, f"{node.name} is added")
+            await cluster.ready(node.name)
+            await has_messages(cluster, node.name, "a", 0)
