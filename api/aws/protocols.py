@@ -51,6 +51,9 @@ def _missing_in_sqs(parameter: str) -> AwsError:
 
 
 def _missing_in_sns(parameter: str) -> AwsError:
+    if parameter == "subscriptionArn":
+        detail = "Invalid parameter: SubscriptionArn Reason: no value for required parameter"
+        return errors.sns("InvalidParameterException", detail)
     member = f"'{parameter[0].lower()}{parameter[1:]}'"
     detail = (
         f"1 validation error detected: Value null at {member} failed to satisfy constraint: Member must not be null"
@@ -103,7 +106,8 @@ class Dialect(NamedTuple):
         except msgspec.ValidationError as error:
             absent = _ABSENT.search(str(error))
             if absent is not None:
-                raise self.service.missing(absent[1] or absent[2]) from None
+                path = query.missing_path(content, kind) if self.service is SNS and isinstance(content, dict) else None
+                raise self.service.missing(path or absent[1] or absent[2]) from None
             raise common("SerializationException", f"{error}.") from None
         except RecursionError:
             raise common("SerializationException", f"Cannot decode the request: {TOO_DEEP}.") from None

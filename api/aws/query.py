@@ -79,6 +79,25 @@ def parse(given: dict[str, str], kind: type[_S]) -> _S:
     return msgspec.convert(_reader(kind)(_tree(given)) or {}, kind)
 
 
+def missing_path(given: dict[str, str], kind: type[Shape]) -> str | None:
+    """Return the path of the first required member that is missing, as SNS writes it: `tags.1.member.key`."""
+    return next(_missing(_reader(kind)(_tree(given)), kind, ""), None)
+
+
+def _missing(value: Any, kind: Any, prefix: str) -> Iterator[str]:
+    if get_origin(kind) in (list, dict):
+        for key, each in value.items() if isinstance(value, dict) else enumerate(value, 1):
+            yield from _missing(each, get_args(kind)[-1], f"{prefix}{str(key)[:100]}.member.")
+    elif issubclass(kind, Shape):
+        for field in _fields(kind):
+            name = field.encode_name
+            path = f"{prefix}{name[0].lower()}{name[1:]}"
+            if value and name in value:
+                yield from _missing(value[name], _unwrap(field.type)[0], f"{path}.")
+            elif field.required:
+                yield path
+
+
 def _tree(given: dict[str, str]) -> _Tree:
     root: _Tree = {}
     for name, value in given.items():
@@ -202,9 +221,10 @@ _SCALARS: dict[Any, Callable[[str, str], Any]] = {
 
 def render(action: str, namespace: str, response: Shape | None, request_id: str) -> bytes:
     """Encode a response as XML."""
-    result = (
-        "" if response is None else f"<{action}Result>{''.join(_writer(type(response))(response))}</{action}Result>"
-    )
+    result = ""
+    if response is not None:
+        members = "".join(_writer(type(response))(response))
+        result = f"<{action}Result>{members}</{action}Result>" if members else f"<{action}Result/>"
     return (
         f'<?xml version="1.0"?><{action}Response xmlns="{namespace}">{result}'
         f"<ResponseMetadata><RequestId>{request_id}</RequestId></ResponseMetadata></{action}Response>"

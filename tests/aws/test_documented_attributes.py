@@ -55,7 +55,7 @@ QUEUE_VALUES = {
     "DeduplicationScope": ["queue", "messageGroup"],
     "FifoQueue": ["true"],
     "FifoThroughputLimit": ["perMessageGroupId", "perQueue"],
-    "KmsDataKeyReusePeriodSeconds": ["300"],
+    "KmsDataKeyReusePeriodSeconds": ["600"],
     "KmsMasterKeyId": ["alias/aws/sqs"],
     "Policy": ['{ "Version": "2012-10-17" }'],
     "RedriveAllowPolicy": [

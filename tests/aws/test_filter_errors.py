@@ -25,6 +25,20 @@ from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
         ({"key": [{"numeric": [">", 3, "<", 1]}]}, "Bottom must be less than top"),
         ({"key": [{"anything-but": {"exists": False}}]}, "Unsupported anything-but pattern: exists"),
         ({"key": [{"anything-but": {"prefix": False}}]}, "prefix match pattern must be a string"),
+        ({"key": [{"cidr": ["x"]}]}, "prefix match pattern must be a string"),
+        ({"key": [{"cidr": "x"}]}, "Malformed CIDR, one '/' required"),
+        ({"key": [{"cidr": "x/y"}]}, "Malformed CIDR, mask bits must be an integer"),
+        ({"key": [{"cidr": "x/8"}]}, "Nonstandard IP address: x"),
+        ({"key": [{"numeric": []}]}, "Invalid member in numeric match: ]"),
+        ({"key": [{"numeric": [7, "<"]}]}, "Invalid member in numeric match: 7"),
+        ({"key": [{"numeric": ["~"]}]}, "Unrecognized numeric range operator: ~"),
+        ({"key": [{"numeric": ["=", "1"]}]}, "Value of equals must be numeric"),
+        ({"key": [{"numeric": [">"]}]}, "Value of > must be numeric"),
+        ({"key": [{"numeric": ["<", 2, ">", 1]}]}, "Too many elements in numeric expression"),
+        ({"key": [{"numeric": [">", 1, 2]}]}, "Bad value in numeric range: 2"),
+        ({"key": [{"numeric": [">", 1, ">", 2]}]}, "Bad numeric range operator: >"),
+        ({"key": [{"numeric": [">", 1, "<"]}]}, "Value of < must be numeric"),
+        ({"key": [{"numeric": [">", 1, "<", 2, 3]}]}, "Too many terms in numeric range expression"),
     ],
 )
 def test_filter_errors_have_the_sns_message_and_a_position(policy: dict[str, Any], error_text: str) -> None:
@@ -40,4 +54,4 @@ def test_filter_errors_with_special_messages() -> None:
     assert check_policy("{", "body").startswith("failed to parse JSON.\n at the filter: ")
     many = {"a": {"b": {"c": ["1", "2", "3", "4"]}}, "d": {"e": ["1", "2", "3"]}, "f": ["1", "2", "3"]}
     assert check_policy(json.dumps(many), "body") == "Filter policy is too complex"
-    assert check_policy(json.dumps({"a": [{"cidr": "x"}]}), "body").startswith("/a/0/cidr: expected a network")
+    assert "at /a/0/cidr: expected a network" in check_policy(json.dumps({"a": [{"cidr": "x"}]}), "body")

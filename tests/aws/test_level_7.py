@@ -1,9 +1,10 @@
-"""SQS and SNS while an upgrade is unfinished, and across the raise to level 8."""
+"""SQS and SNS while an upgrade is unfinished, and across the raise of the level."""
 
 from __future__ import annotations
 
 import json
 
+import msgspec
 import pytest
 
 from tests.api.fake_client import START_MS, FakeClient, gateway
@@ -52,7 +53,7 @@ async def test_fifo_publish_falls_back_and_still_deduplicates_at_level_7(aws):
         await aws.publish(text, "a.fifo", MessageGroupId="g", MessageDeduplicationId=text, headers=headers)
         for text, headers in (("a", {}), ("a", {}), ("b", {"amz-sdk-invocation-id": "1"}))
     ]
-    assert len(aws.sns.gateway.client.refused) == 3
+    assert len(aws.sns.gateway.client.refused) == 4, "three publishes, and the query for the number format"
     documents = [json.loads(body) for body in await aws.bodies()]
     assert [(each["MessageId"], each["SequenceNumber"]) for each in documents] == [
         (each["MessageId"], each["SequenceNumber"]) for each in (sent[0], sent[2])
@@ -102,3 +103,28 @@ def test_upgrade_time_is_zero_in_a_new_cluster_and_the_adoption_time_after_a_mig
     client.store.put(keys.MIGRATION_KEY, records.encode(records.Migration(5, adopted_ms=START_MS)))
     client.store.commit()
     assert aws_state(client.store).upgraded_ms == START_MS
+
+
+async def test_sequence_numbers_survive_the_upgrade_and_keep_increasing(aws, monkeypatch):
+    client = aws.sqs.gateway.client
+    status = client.status()
+    monkeypatch.setattr(client, "status", lambda: msgspec.structs.replace(status, level=read_level(client.store)))
+    client._apply(RaiseLevel(8))
+    await aws.sns("CreateTopic", Name="a.fifo", Attributes={"FifoTopic": "true"})
+    await aws.sqs("CreateQueue", QueueName="q.fifo", Attributes={"FifoQueue": "true", "DelaySeconds": "9"})
+    await aws.sqs("SetQueueAttributes", QueueUrl="q.fifo", Attributes={"DelaySeconds": "0"})
+    await aws.subscribe("q.fifo", "a.fifo")
+
+    async def publish(text):
+        return (await aws.publish(text, "a.fifo", MessageGroupId="g", MessageDeduplicationId=text))["SequenceNumber"]
+
+    numbers = [await publish("a")]
+    client._apply(RaiseLevel(9))
+    for text, step_ms in (("b", SWITCH_DELAY_MS - 1), ("c", 1)):
+        client.pass_time(step_ms)
+        numbers.append(await publish(text))
+    assert numbers == ["00000000000000000001", "00000000000000000002", "10000000000000000003"]
+    assert await publish("b") == numbers[1]
+    received = await aws.receive("q.fifo")
+    assert [json.loads(each["Body"])["SequenceNumber"] for each in received] == numbers
+    assert [each["Attributes"]["SequenceNumber"] for each in received] == [*numbers[:2], "18000000000000000003"]

@@ -111,7 +111,7 @@ RESERVED = "You can't use message attribute names beginning with 'AWS.' or 'Amaz
         ({"a" * 257: value("a")}, "Message (user) attribute names must be shorter than 256 Bytes"),
         *(
             ({name: value("a")}, "can only contain upper and lower score")
-            for name in ("a b", "a/b", "a\n", "名", "öther")
+            for name in ("a b", "a/b", "a\n", "§", "a€")
         ),
         *(({name: value("a")}, RESERVED) for name in ("AWS.a", "aws.a", "Amazon.", "amazon.x", ".a", "a.", "a..b")),
         ({f"a{number}": value("a") for number in range(11)}, "Number of message attributes [11] exceeds the allowed"),

@@ -246,9 +246,9 @@ def check_publish(request: shapes.Publish) -> tuple[str, TopicMessage]:
     """Validate a `Publish` request except for its size, and return its topic and message. Raises `AwsError`."""
     if request.phone_number is not None:
         raise invalid("PhoneNumber Reason: text messages are not supported here")
-    if not (request.topic_arn or request.target_arn):
+    if request.topic_arn is None and not request.target_arn:
         raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
-    parameter = "TopicArn" if request.topic_arn else "TargetArn"
+    parameter = "TopicArn" if request.topic_arn or not request.target_arn else "TargetArn"
     topic = topic_of_arn(request.topic_arn or request.target_arn or "", parameter)
     return topic, _topic_message(topic, request)
 
@@ -290,10 +290,9 @@ def _topic_message(topic: str, request: shapes.Publishable) -> TopicMessage:
     if request.subject is not None and (not _SUBJECT.fullmatch(request.subject) or len(request.subject) > SUBJECT_MAX):
         raise invalid("Subject")
     attributes = {name: _attribute(name, value) for name, value in (request.message_attributes or {}).items()}
+    text = _text(request)
     _check_fifo_ids(topic, request)
-    return TopicMessage(
-        _text(request), request.subject, attributes, request.message_group_id, request.message_deduplication_id
-    )
+    return TopicMessage(text, request.subject, attributes, request.message_group_id, request.message_deduplication_id)
 
 
 def _text(request: shapes.Publishable) -> str:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
+from typing import Any
+
 from trimaran.storage.filters.compiler import compile_filter
-from trimaran.storage.filters.conditions import OPERATORS, FilterError
+from trimaran.storage.filters.conditions import OPERATORS, FilterError, Members, pointer_token
+from trimaran.storage.filters.value_tests import read_address
 
 _MESSAGES = {
     "empty_array": "Empty arrays are not allowed",
@@ -27,8 +31,70 @@ def check_policy(policy: str, scope: str) -> str:
     except FilterError as error:
         if error.code == "nested":  # SNS reports any other error first
             return check_policy(policy, "body") or NESTED
-        return _describe(error)
+        message = _operand_message(policy, error)
+        return f"{message}\n at {error}" if message else _describe(error)
     return ""
+
+
+class _Number(str):
+    """A number, as it is written in a policy."""
+
+    __slots__ = ()
+
+
+def _operand_message(policy: str, error: FilterError) -> str:
+    """Return SNS's message for a malformed `cidr` or `numeric` condition, or an empty string for another error."""
+    if error.code not in ("bad_cidr", "bad_range", "not_a_number", "not_text"):
+        return ""
+    found = json.loads(policy, object_pairs_hook=Members, parse_int=_Number, parse_float=_Number)
+    is_in_list = False
+    for token in error.position.split("/")[1:]:
+        if type(found) is list:
+            found, is_in_list = found[int(token)], True
+        elif type(found) is Members:
+            found = next((value for key, value in found if pointer_token(key) == token), None)
+            if is_in_list and token in ("cidr", "numeric"):
+                return _cidr_message(found) if token == "cidr" else _numeric_message(found)
+            is_in_list = False
+    return ""
+
+
+def _cidr_message(operand: Any) -> str:
+    if type(operand) is not str:
+        return "prefix match pattern must be a string"  # SNS names the wrong operator
+    if operand.count("/") != 1:
+        return "Malformed CIDR, one '/' required"
+    address, mask = operand.split("/")
+    if not mask.isdecimal():
+        return "Malformed CIDR, mask bits must be an integer"
+    return "" if read_address(address) else f"Nonstandard IP address: {_shown(address)}"
+
+
+def _numeric_message(terms: Any) -> str:
+    if type(terms) is not list:
+        return ""
+    if not terms or type(terms[0]) is not str:
+        return f"Invalid member in numeric match: {_shown(terms[0]) if terms else ']'}"
+    sign, bound, upper_sign, upper_bound = (terms + [None] * 3)[:4]
+    if sign not in ("=", "<", "<=", ">", ">="):
+        return f"Unrecognized numeric range operator: {_shown(sign)}"
+    if type(bound) is not _Number:
+        return f"Value of {'equals' if sign == '=' else sign} must be numeric"
+    if len(terms) == 2:
+        return ""
+    if sign not in (">", ">="):
+        return "Too many elements in numeric expression"
+    if type(upper_sign) is not str:
+        return f"Bad value in numeric range: {_shown(upper_sign)}"
+    if upper_sign not in ("<", "<="):
+        return f"Bad numeric range operator: {_shown(upper_sign)}"
+    if type(upper_bound) is not _Number:
+        return f"Value of {upper_sign} must be numeric"
+    return "Too many terms in numeric range expression" if len(terms) > 4 else ""
+
+
+def _shown(term: Any) -> str:
+    return json.dumps(term).strip('"')[:100]
 
 
 def _describe(error: FilterError) -> str:

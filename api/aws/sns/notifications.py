@@ -15,17 +15,18 @@ import msgspec
 
 from trimaran.api.access.signing import Signer
 from trimaran.api.aws.calls import Call
-from trimaran.api.aws.names import is_fifo, subscription_name
+from trimaran.api.aws.names import is_fifo
 from trimaran.storage.block import StoredMessage
 
 
 class Notification(NamedTuple):
-    """A stored notification, with the topic and the queue of its subscription."""
+    """A stored notification, with its topic, the queue that it was routed to, and its id in the topic."""
 
     message: StoredMessage
     signature_version: int
     topic: str
     queue: str
+    publish_id: int
 
 
 class Signing(NamedTuple):
@@ -51,13 +52,17 @@ async def complete(call: Call, notifications: list[Notification]) -> list[Stored
     """Return the messages with their signatures and URLs. Raises `ClusterError`."""
     signer = None if all(is_fifo(each.topic) for each in notifications) else await call.shared.signing_keys.signer()
     signing = Signing(signer, call.base(), call.is_for_dotnet)
-    return await asyncio.to_thread(lambda: [_complete(each, signing) for each in notifications])
+    find = call.shared.subscription_names.find
+    names = await asyncio.gather(*(find(each.topic, each.queue, each.publish_id) for each in notifications))
+    return await asyncio.to_thread(
+        lambda: [_complete(*each, signing) for each in zip(notifications, names, strict=True)]
+    )
 
 
-def _complete(notification: Notification, signing: Signing) -> StoredMessage:
-    message, version, topic, queue = notification
+def _complete(notification: Notification, subscription: str, signing: Signing) -> StoredMessage:
+    message, version = notification.message, notification.signature_version
     document = msgspec.json.decode(message.body, type=dict[str, Any])
-    body = encode_notification(document, version, subscription_name(topic, queue), signing)
+    body = encode_notification(document, version, subscription, signing)
     return StoredMessage(memoryview(body + message.properties), len(body))
 
 

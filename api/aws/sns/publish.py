@@ -24,6 +24,7 @@ from trimaran.api.aws.sns.calls import no_dedup_id, refused
 from trimaran.api.aws.sns.checks import TopicMessage, check_publish, check_publish_batch, check_size
 from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
+from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import SNS_LEVEL
 from trimaran.storage.operations import refusals
@@ -85,6 +86,7 @@ async def _publish_all(
     topic = info.topic
     if is_fifo(topic):
         messages = _with_dedup_ids(info, messages)
+    numbering = await call.shared.message_ids() if is_fifo(topic) else None
     version = signature_version(info.labels) if call.shared.level >= SNS_LEVEL else 0
     ids = dict(zip(messages, _message_ids(call, topic, messages), strict=True))
     pending, arn = list(messages), location.topic_arn(topic)
@@ -93,7 +95,7 @@ async def _publish_all(
         message_ids = [ids[each] for each in pending]
         outcome = await _submit(call, operation, block, message_ids)
         if isinstance(outcome, Published):
-            return dict(zip(pending, _identities(topic, outcome, message_ids), strict=True)), failures
+            return dict(zip(pending, _identities(numbering, outcome, message_ids), strict=True)), failures
         if outcome.code != refusals.BODY_TOO_LARGE:
             raise refused(outcome)
         failures[pending.pop(outcome.position)] = refused(outcome)
@@ -114,15 +116,19 @@ async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: 
     return (await call.submit_unmetered(operation, block, idempotency_key)).outcome
 
 
-def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Iterable[tuple[str, str | None]]:
+def _identities(
+    numbering: MessageIds | None, outcome: Published, message_ids: list[str]
+) -> Iterable[tuple[str, str | None]]:
     """Yield the id and sequence number of each message. A duplicate has those of its original."""
     originals = originals_of(outcome)
     for position, message_id in enumerate(message_ids):
         original = originals.get(position)
-        if original is None:
-            yield message_id, f"{outcome.message_id + position:020d}" if is_fifo(topic) else None
+        if numbering is None:
+            yield message_id, None
+        elif original is None:
+            yield message_id, numbering.topic_sequence(outcome.message_id + position, outcome.at_ms)
         else:  # an original from the native API has no external id
-            yield original.external_id or message_id, f"{original.message_id:020d}"
+            yield original.external_id or message_id, numbering.topic_sequence(original.message_id, original.at_ms)
 
 
 def _with_dedup_ids(topic: TopicInfo, messages: dict[str, TopicMessage]) -> dict[str, TopicMessage]:

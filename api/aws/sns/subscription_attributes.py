@@ -9,9 +9,10 @@ import msgspec
 
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location
-from trimaran.api.aws.sns.calls import do, no_subscription
+from trimaran.api.aws.sns.calls import no_subscription, refused
 from trimaran.api.aws.sns.checks import SCOPES, dead_letter_target, invalid, redrive_policy
 from trimaran.storage.operations.push.commands import PutHttpSubscription
+from trimaran.storage.operations.refusals import TOPIC_NOT_FOUND, Refused
 from trimaran.storage.operations.topics import ListSubscriptions, PutSubscription, SubscriptionInfo
 
 SCOPE_NAMES = {on: scope for scope, on in SCOPES.items()}
@@ -61,7 +62,9 @@ def attributes_of(found: SubscriptionInfo, location: Location = DEFAULT_LOCATION
 
 async def find_subscription(call: Call, topic: str, name: str) -> SubscriptionInfo:
     """Return a subscription. Raises `AwsError`."""
-    outcome = await do(call, ListSubscriptions(topic, only=name))
-    if not outcome.subscriptions:
+    outcome = (await call.submit(ListSubscriptions(topic, only=name))).outcome
+    if isinstance(outcome, Refused) and outcome.code != TOPIC_NOT_FOUND:
+        raise refused(outcome)
+    if isinstance(outcome, Refused) or not outcome.subscriptions:
         raise no_subscription()
     return outcome.subscriptions[0]

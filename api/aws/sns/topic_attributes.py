@@ -43,7 +43,12 @@ SETTABLE = {
     *(*INTEGERS, *CHOICES, *_FLAGS, *_DOCUMENTS, "DisplayName", "FifoThroughputScope", "KmsMasterKeyId"),
     *(f"{each}{result}FeedbackRoleArn" for each in _FEEDBACK for result in ("Success", "Failure")),
 }
-_HIDDEN_DEFAULTS = {MESSAGE_SIZE: str(MESSAGE_BYTES_DEFAULT), SIGNATURE_VERSION: "1", "TracingConfig": "PassThrough"}
+_HIDDEN_DEFAULTS = {
+    MESSAGE_SIZE: str(MESSAGE_BYTES_DEFAULT),
+    SIGNATURE_VERSION: "1",
+    "TracingConfig": "PassThrough",
+    "FifoThroughputScope": "Topic",
+}
 """Defaults that SNS returns only after they were set explicitly."""
 _DEFAULT_DELIVERY = {
     "http": {
@@ -150,7 +155,7 @@ def attributes_of(topic: TopicInfo, location: Location, pending: int = 0) -> dic
         "SubscriptionsDeleted": "0",
     }
     if topic.fifo:
-        defaults |= {"FifoTopic": "true", CONTENT_DEDUP: "false", "FifoThroughputScope": "Topic"}
+        defaults |= {"FifoTopic": "true", CONTENT_DEDUP: "false"}
     return defaults | {name: text for name, text in topic.labels.items() if _is_attribute(name)}
 
 

@@ -11,7 +11,6 @@ from trimaran.api.aws.attributes import is_number, to_native, to_sqs
 from trimaran.api.aws.calls import invalid, missing, too_long
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.api.aws.errors import sqs
-from trimaran.api.aws.names import is_fifo
 from trimaran.api.aws.sqs import shapes
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.properties import (
@@ -39,7 +38,8 @@ _ILLEGAL = (
     "Invalid characters found. Valid unicode characters are "
     "#x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"
 )
-_NAME = re.compile(r"[A-Za-z0-9_.-]+", re.ASCII)
+_NAME = re.compile(r"[\w.-]+")
+"""SQS documents only ASCII letters in attribute names, but accepts others too."""
 _RESERVED = re.compile(r"(aws\.|amazon\.|\.)|.*\.$|.*\.\.", re.IGNORECASE | re.DOTALL)
 _FIFO_ID = re.compile(r"[A-Za-z0-9!-/:-@\[-`{-~]{1,128}", re.ASCII)
 TRACE = "AWSTraceHeader"
@@ -123,7 +123,7 @@ def _attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, Attribu
 def _check_name(name: str) -> None:
     if not name:
         raise invalid("The request must contain non-empty message (user) attribute names.")
-    if len(name) > ATTRIBUTE_NAME_MAX:
+    if len(name.encode()) > ATTRIBUTE_NAME_MAX:
         raise invalid("Message (user) attribute names must be shorter than 256 Bytes")
     if not _NAME.fullmatch(name):
         raise invalid(
@@ -200,13 +200,13 @@ _MEMBER = f'"SequenceNumber":"{UNNUMBERED}"'.encode()
 _MEMBER_AT = len('{"Type":"Notification","MessageId":"00000000-0000-0000-0000-000000000000",')
 
 
-def with_sequence_number(part: StoredMessage, number: int) -> StoredMessage:
+def with_sequence_number(part: StoredMessage, number: str) -> StoredMessage:
     """Fill in the sequence number if the message is a FIFO topic's notification. Return other messages unchanged."""
     end = _MEMBER_AT + len(_MEMBER)
     if part.data[_MEMBER_AT:end] != _MEMBER:
         return part
     data = bytearray(part.data)
-    data[end - len(UNNUMBERED) - 1 : end - 1] = b"%020d" % number
+    data[end - len(UNNUMBERED) - 1 : end - 1] = number.encode()
     return StoredMessage(memoryview(data), part.body_bytes)
 
 
@@ -289,8 +289,3 @@ def _value(attribute: Attribute) -> shapes.AttributeValue:
     if isinstance(value, bytes):
         return shapes.AttributeValue(data_type=kind, binary_value=value)
     return shapes.AttributeValue(data_type=kind, string_value=value)
-
-
-def sequence_number(queue: str, message_id: int) -> str | None:
-    """Return a message's sequence number as twenty digits, or None for a standard queue."""
-    return f"{message_id:020d}" if is_fifo(queue) else None

@@ -3,6 +3,9 @@
 The UUID is a 122-bit hash of those three values. Release 0.1.0 used a legacy format with only 12 bits for the queue, so
 the copies of one publish could share an id. A message must keep its id across an upgrade, so its send time selects the
 format: an upgraded cluster switches `SWITCH_DELAY_MS` after it reached level 8.
+
+A `SequenceNumber` is a native id plus a base, so that it has no leading zeros and differs between a topic and its
+queues. Releases up to 0.2.0 add no base. That format ends in the same way, after level 9, so numbers never decrease.
 """
 
 from __future__ import annotations
@@ -11,21 +14,34 @@ import hashlib
 import math
 from functools import lru_cache
 
+from trimaran.api.aws.names import is_fifo
 from trimaran.storage.operations.receive import Delivery
 from trimaran.storage.settings import MINUTE_MS
 
 SWITCH_DELAY_MS = 5 * MINUTE_MS
 """Time for all gateways to learn of the upgrade, and for requests that began before that to finish."""
 
+_TOPIC_BASE, _QUEUE_BASE = 10 * 10**18, 18 * 10**18
 _VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 """Maps a hexadecimal digit to one that has the variant bits of a UUID."""
 
 
 class MessageIds:
-    """Derives message ids. `upgraded_ms` is that of `AwsState`, or None while the cluster is at level 7."""
+    """Derives message ids and sequence numbers. The times are those of `AwsState`, or None below their levels."""
 
-    def __init__(self, upgraded_ms: int | None) -> None:
-        self._switch_ms = math.inf if upgraded_ms is None else upgraded_ms and upgraded_ms + SWITCH_DELAY_MS
+    def __init__(self, upgraded_ms: int | None, sequences_ms: int | None = None) -> None:
+        self._switch_ms, self._sequence_switch_ms = _switch_ms(upgraded_ms), _switch_ms(sequences_ms)
+
+    def queue_sequence(self, queue: str, message_id: int, sent_ms: int) -> str | None:
+        """Return a message's sequence number in a queue, or None for a standard queue."""
+        return self._sequence(_QUEUE_BASE, message_id, sent_ms) if is_fifo(queue) else None
+
+    def topic_sequence(self, message_id: int, sent_ms: int) -> str:
+        """Return a message's sequence number in a FIFO topic."""
+        return self._sequence(_TOPIC_BASE, message_id, sent_ms)
+
+    def _sequence(self, base: int, message_id: int, sent_ms: int) -> str:
+        return f"{message_id:020d}" if sent_ms < self._sequence_switch_ms else str(base + message_id)
 
     def of(self, queue: str, message_id: int, sent_ms: int) -> str:
         """Return the id of a message."""
@@ -41,6 +57,10 @@ class MessageIds:
         if dead is None:
             return self.of(queue, delivery.message_id + position, delivery.sent_ms)
         return self.of(dead.queue, dead.message_id + position, dead.sent_ms)
+
+
+def _switch_ms(raised_ms: int | None) -> float:
+    return math.inf if raised_ms is None else raised_ms and raised_ms + SWITCH_DELAY_MS
 
 
 @lru_cache(maxsize=1024)

@@ -66,10 +66,10 @@ async def start_message_move_task(call: Call, request: shapes.StartMessageMoveTa
 async def cancel_message_move_task(call: Call, request: shapes.CancelMessageMoveTask) -> shapes.TaskCancelled:
     """Cancel a running task."""
     queue, task = _read_handle(request.task_handle)
-    found = await _do(call, GetRedrive(queue, task), "TaskHandle")
+    found = await _do(call, GetRedrive(queue, task), "SourceArn")
     if found.redrive.state != RUNNING:
         raise sqs("ResourceNotFoundException", "Task does not exist.")
-    outcome = await _do(call, CancelRedrive(queue, task), "TaskHandle")
+    outcome = await _do(call, CancelRedrive(queue, task), "SourceArn")
     return shapes.TaskCancelled(approximate_number_of_messages_moved=outcome.redrive.moved)
 
 

@@ -305,9 +305,7 @@ def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, s
             case _:
                 stored[name] = text
     _check_encryption(checked, stored)
-    # The default reuse period is returned only with a key, so one that was set is always stored.
-    unstored = _STORED_ONLY | {"KmsDataKeyReusePeriodSeconds": ""}
-    changes["sqs"] = {name: text for name, text in stored.items() if text != unstored.get(name, "")}
+    changes["sqs"] = {name: text for name, text in stored.items() if text != _STORED_ONLY.get(name, "")}
     updated = msgspec.structs.replace(settings, **changes)
     if updated.sqs.get("FifoThroughputLimit") == "perMessageGroupId" and updated.dedup_scope != "group":
         raise _throughput_without_scope()
@@ -387,7 +385,7 @@ def attributes_of(info: QueueInfo, location: Location = DEFAULT_LOCATION) -> dic
         attributes["RedriveAllowPolicy"] = _allow_policy(settings.dead_letters_from, location)
     elif settings.sqs.get("RedriveAllowPolicy") == _ALLOW_ALL:
         attributes["RedriveAllowPolicy"] = _ALLOW_ALL
-    return attributes | {name: text for name, text in settings.sqs.items() if name in _STORED_ONLY}
+    return attributes | {name: text for name, text in settings.sqs.items() if text != _STORED_ONLY.get(name, text)}
 
 
 def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:

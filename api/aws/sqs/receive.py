@@ -17,7 +17,6 @@ from trimaran.api.aws.sqs.message_format import (
     check_fifo_id,
     read_selection,
     reject_for_queue_type,
-    sequence_number,
     to_sqs_message,
     with_sequence_number,
 )
@@ -62,12 +61,14 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
     if idempotency_key is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.
         outcome, block = await call.do(operation, idempotency_key=call.idempotency_key(f"{queue} receive"))
-    parts = await _stored_messages(call, queue, outcome, block)
+    parts = await _stored_messages(call, queue, outcome, block, ids)
     messages = await _to_sqs_messages(queue, outcome, iter(parts), selection, call.location.at(request.queue_url), ids)
     return shapes.Received(messages=messages or None)
 
 
-async def _stored_messages(call: Call, queue: str, outcome: Received, block: memoryview) -> list[StoredMessage]:
+async def _stored_messages(
+    call: Call, queue: str, outcome: Received, block: memoryview, ids: MessageIds
+) -> list[StoredMessage]:
     """Return the received messages, with the fields that SNS notifications get only on delivery."""
     parts = list(messages_in(block, sum(delivery.count for delivery in outcome.deliveries)))
     notifications: dict[int, Notification] = {}
@@ -77,11 +78,13 @@ async def _stored_messages(call: Call, queue: str, outcome: Received, block: mem
         if not about.topic:
             continue
         for index in range(start, end):
+            publish_id = about.publish_id + index - start
             if is_fifo(about.topic):
-                parts[index] = with_sequence_number(parts[index], about.publish_id + index - start)
+                sent_ms = delivery.sent_ms if about.dead is None else about.dead.sent_ms
+                parts[index] = with_sequence_number(parts[index], ids.topic_sequence(publish_id, sent_ms))
             if version := decode_properties(parts[index].properties).signature_version:
                 subscribed = queue if about.dead is None else about.dead.queue
-                notifications[index] = Notification(parts[index], version, about.topic, subscribed)
+                notifications[index] = Notification(parts[index], version, about.topic, subscribed, publish_id)
     if notifications:
         for index, part in zip(notifications, await complete(call, list(notifications.values())), strict=True):
             parts[index] = part
@@ -105,7 +108,7 @@ async def _to_sqs_messages(
                 await asyncio.sleep(0)  # hashing a large message is slow, so let other tasks run
             system = shared
             if shared and is_fifo(queue):
-                system = shared | {"SequenceNumber": str(sequence_number(queue, message_id))}
+                system = shared | {"SequenceNumber": str(ids.queue_sequence(queue, message_id, delivery.sent_ms))}
                 if "MessageDeduplicationId" not in shared:  # content-based deduplication
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
             sqs_id = ids.of_delivery(queue, delivery, position)

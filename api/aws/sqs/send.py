@@ -15,7 +15,6 @@ from trimaran.api.aws.sqs.message_format import (
     check_fifo_id,
     encode_message,
     reject_for_queue_type,
-    sequence_number,
     size_of,
 )
 from trimaran.api.aws.sqs.queue_attributes import INTEGERS
@@ -46,7 +45,7 @@ async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
         md5_of_body=message.md5_of_body,
         md5_of_attributes=message.md5_of_attributes,
         md5_of_system_attributes=message.md5_of_system_attributes,
-        sequence_number=sequence_number(queue, message_id),
+        sequence_number=ids.queue_sequence(queue, message_id, sent_ms),
     )
 
 
@@ -118,7 +117,7 @@ async def send_message_batch(call: Call, request: shapes.SendMessageBatch) -> sh
             md5_of_body=messages[entry_id][0].md5_of_body,
             md5_of_attributes=messages[entry_id][0].md5_of_attributes,
             md5_of_system_attributes=messages[entry_id][0].md5_of_system_attributes,
-            sequence_number=sequence_number(queue, message_id),
+            sequence_number=ids.queue_sequence(queue, message_id, sent_ms),
         )
         for entry_id, (message_id, sent_ms) in done.items()
     ]
