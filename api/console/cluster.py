@@ -28,6 +28,8 @@ from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 
 RESOURCES_TIMEOUT_MS = 500
 """How long the page waits for the nodes' disk and memory figures. It must open quickly when a node hangs."""
+NEVER_MS = 253_370_764_800_000
+"""The start of the year 9999, which certificates use to mean that they do not expire."""
 
 
 class NodeResources(NamedTuple):
@@ -49,6 +51,7 @@ async def show(visit: Visit) -> web.Response:
         "cluster.html",
         problems=msgspec.to_builtins([problem_out(each) for each in sort_by_severity(found)]),
         backups=backups,
+        never_ms=NEVER_MS,
         certificates=[
             ("between nodes" if isinstance(each, Tls) else "HTTPS", int(1000 * each._expires_s))
             for each in client.certificates

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -50,9 +51,13 @@ async def test_cluster_page_shows_the_last_backup_and_the_certificates_expiry(tm
         client.now_ms = int(1000 * time.time())
         await client.submit(RecordBackup(client.now_ms - 12 * 3_600_000, 86_400_000), timeout_ms=1000)
         before = datetime.now(UTC)
-        client.certificates = [Authority(tmp_path).tls("n1")]
+        client.certificates = [
+            Authority(tmp_path).tls("n1"),
+            SimpleNamespace(_expires_s=datetime(9999, 12, 31, tzinfo=UTC).timestamp()),
+        ]
         text = (await visitor.get("/cluster")).text
     assert "last backup 12 h ago , expected every 1 d" in text
+    assert "HTTPS: never expires" in text
     dates = [(each + timedelta(days=60)).date() for each in (before, datetime.now(UTC))]
     assert any(f"between nodes: valid until {date}" in text for date in dates)
 
