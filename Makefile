@@ -56,7 +56,7 @@ test: $(VENV)/ready
 	@$(BIN)/python -m tests.clients.npm
 	@$(BIN)/python -m tests.clients.suites
 	@$(BIN)/python -m tests.deploy.promtool
-	@$(BIN)/python -m tests.deploy.helm
+	@$(BIN)/python -m tests.deploy.programs helm
 	@$(BIN)/python -m tests.console.browser
 	@$(BIN)/python -m tests.outbox.postgres
 	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
@@ -64,7 +64,7 @@ test: $(VENV)/ready
 
 test-extended: $(VENV)/ready
 	@$(BIN)/python -m tests.chaos --install
-	@$(BIN)/python -m tests.deploy.helm
+	@$(BIN)/python -m tests.deploy.programs
 	@$(BIN)/python -m tests.outbox.postgres
 	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
 	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)

@@ -38,7 +38,6 @@ x-node: &node
     timeout: 3s
     retries: 6
     start_period: 30s
-    start_interval: 500ms
   # A node exits on a fatal error, and recovers from its disk when it restarts.
   restart: always
   # Time to hand over leadership and finish the requests in flight.

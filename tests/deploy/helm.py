@@ -1,12 +1,10 @@
-"""Finds or installs helm, and renders the chart, optionally against a mock of the Kubernetes API."""
+"""Renders the chart, optionally against a mock of the Kubernetes API."""
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,13 +12,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import pytest
 import yaml
 
+from tests.deploy.programs import need
+
 CHART = Path(__file__).parents[2] / "deploy" / "helm" / "trimaran"
-PACKAGE = "kubernetes-helm=4.2.0"
-PREFIX = Path(sys.prefix) / "helm"
-INSTALL_S = 300
 NAMESPACE = "queues"
 REQUIRED = {"image": "example/trimaran:1", "plainHttp": True}
 _KINDS = {"v1": ("Secret", "ConfigMap", "Service"), "apps/v1": ("StatefulSet",), "policy/v1": ("PodDisruptionBudget",)}
@@ -30,33 +26,12 @@ class HelmError(Exception):
     pass
 
 
-def find() -> str | None:
-    return shutil.which("helm") or shutil.which("helm", path=PREFIX / "bin")
-
-
-def need() -> str:
-    """Return the path of helm, or skip the test with instructions for installing it."""
-    return find() or pytest.skip("needs helm: install it, or install micromamba and run python -m tests.deploy.helm")
-
-
-def install() -> None:
-    """Install helm from conda-forge into the virtual environment, if it is missing and micromamba exists."""
-    if find() is not None or shutil.which("micromamba") is None:
-        return
-    sys.stderr.write(f"==> getting {PACKAGE} from conda-forge\n")
-    create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(PREFIX), "--override-channels"]
-    try:
-        subprocess.run([*create, "--channel", "conda-forge", PACKAGE], timeout=INSTALL_S, check=True)
-    except subprocess.SubprocessError as error:
-        sys.stderr.write(f"==> that failed, so the chart will not be tested: {error}\n")
-
-
 def helm(*arguments: str, values: dict, server: str | None = None) -> str:
     """Run helm without the user's Kubernetes configuration, and return its output. Raises `HelmError`."""
     with TemporaryDirectory() as home:
         environment = {"HOME": home, "KUBECONFIG": os.devnull} | ({"HELM_KUBEAPISERVER": server} if server else {})
         done = subprocess.run(
-            [need(), *arguments, "--namespace", NAMESPACE, "--values", "-"],
+            [need("helm"), *arguments, "--namespace", NAMESPACE, "--values", "-"],
             input=json.dumps(values),
             env=environment,
             capture_output=True,
@@ -120,7 +95,3 @@ def _api_server(objects: list[dict]) -> Iterator[str]:
             yield f"http://127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()
-
-
-if __name__ == "__main__":
-    install()

@@ -21,7 +21,7 @@ SCENARIO_S = 600
 _obstacle = cache(obstacle)
 
 
-def run_sandboxed(scenario: Callable, directory: Path) -> None:
+def run_sandboxed(scenario: Callable, directory: Path, timeout_s: float = SCENARIO_S) -> None:
     """Run `await scenario(machines)` in new namespaces. Its processes, addresses and mounts end with it."""
     if reason := _obstacle():
         pytest.skip(reason)
@@ -30,7 +30,7 @@ def run_sandboxed(scenario: Callable, directory: Path) -> None:
         f"asyncio.run(module.{scenario.__name__}(Machines(sys.argv[1], sys.argv[2])))"
     )
     command = in_sandbox([sys.executable, "-c", code, str(directory), os.readlink("/proc/self/ns/mnt")])
-    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=SCENARIO_S)
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=timeout_s)
     logs = "".join(f"\n{log.name}:\n{log.read_text()[-3000:]}" for log in sorted(directory.glob("*.log")))
     assert done.returncode == 0, done.stdout + done.stderr + logs
 

@@ -10,15 +10,35 @@ import re
 import signal
 from pathlib import Path
 
+from tests.chaos.tools import run
+from tests.deploy import image
 from tests.deploy.helm import NAMESPACE
 from tests.deploy.machines import Machines, output
 from tests.processes.nodes import Node
 
-_MOUNT_PATHS = re.compile(r"(?<![\w/])/(?=data\b|etc/trimaran\b|backups\b|tmp\b)")
+_MOUNT_PATHS = re.compile(r"(?<![\w/])/(?=data\b|etc/trimaran\b|run/trimaran\b|backups\b|tmp\b)")
 
 
-def relocated(text: str) -> str:
-    return _MOUNT_PATHS.sub("/run/pod/", text)
+def relocated(text: str, root: str | Path = "/run/pod") -> str:
+    return _MOUNT_PATHS.sub(f"{root}/", text)
+
+
+def variables(container: dict, pod: str) -> dict[str, str]:
+    """Return a container's environment: the image's variables, except PATH, overridden by its own."""
+    found = {name: value for name, value in image.VARIABLES.items() if name != "PATH"}
+    for each in container["env"]:
+        match each.get("valueFrom"):
+            case {"fieldRef": {"fieldPath": "metadata.name"}}:
+                found[each["name"]] = pod
+            case {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Ki"}}:
+                found[each["name"]] = str(int(container["resources"]["limits"]["memory"].removesuffix("Mi")) * 1024)
+            case _:
+                found[each["name"]] = each["value"]
+    return found
+
+
+def command_line(container: dict) -> list[str]:
+    return [*container.get("command", image.ENTRYPOINT), *container.get("args", ())]
 
 
 class Pod:
@@ -40,14 +60,17 @@ class Pod:
         return self._machines.directory / ("shared" if name == "backups" else self.name) / name
 
     def start(self, machine: str) -> None:
-        """Start each container's command as PID 1."""
+        """Run the init containers, and start each other container's command as PID 1."""
         self.machine = machine
-        self.volume("data").mkdir(parents=True, exist_ok=True)
-        self.volume("data").chmod(0o2777)  # as local-path and hostPath provisioners leave it
+        if not self.volume("data").exists():
+            self.volume("data").mkdir(parents=True)
+            self.volume("data").chmod(0o2777)  # as local-path and hostPath provisioners leave it
         for volume in self.spec["volumes"]:
             self._fill(volume)
+        for container in self.spec.get("initContainers", ()):
+            run(*self._prefix(container), *map(relocated, command_line(container)))
         for container in self.spec["containers"]:
-            command = map(relocated, (*container["command"], *container.get("args", ())))
+            command = map(relocated, command_line(container))
             argv = (*self._prefix(container), "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", *command)
             self.containers[container["name"]] = self._machines.start(f"{self.name}-{container['name']}", argv)
 
@@ -66,11 +89,8 @@ class Pod:
 
     def _prefix(self, container: dict) -> tuple[str, ...]:
         mounts = {relocated(mount["mountPath"]): self.volume(mount["name"]) for mount in container["volumeMounts"]}
-        own_name = {"fieldRef": {"fieldPath": "metadata.name"}}
-        variables = [
-            f"{v['name']}={self.name if v.get('valueFrom') == own_name else v['value']}" for v in container["env"]
-        ]
-        return (*self._machines.prefix(self.machine, mounts), "TMPDIR=/run/pod/tmp", *variables)
+        environment = [f"{name}={relocated(value)}" for name, value in variables(container, self.name).items()]
+        return (*self._machines.prefix(self.machine, mounts), "TMPDIR=/run/pod/tmp", *environment)
 
     def _fill(self, volume: dict) -> None:
         """Write a volume's files behind symbolic links, as a kubelet does."""

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
 import urllib.error
@@ -18,6 +17,8 @@ import jsonschema
 import pytest
 import yaml
 
+from tests.deploy import programs
+from tests.deploy.image import DOCKERFILE, ENTRYPOINT, VARIABLES
 from tests.processes.nodes import eventually, free_ports
 from trimaran.node.config import FIELDS, load
 from trimaran.storage.base.key_file import read_keys
@@ -29,21 +30,16 @@ KEYS: dict[str, Any] = COMPOSE["services"]["keys"]
 SERVICES: dict[str, dict[str, Any]] = {
     name: service for name, service in COMPOSE["services"].items() if service is not KEYS
 }
-DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 
 
 def command_line(service: dict[str, Any]) -> list[str]:
     """Return the container's command: the image's entry point followed by the service's command."""
-    entry = re.search(r"^ENTRYPOINT (\[.*\])$", DOCKERFILE, re.MULTILINE)
-    assert entry is not None
-    return [*json.loads(entry[1]), *service["command"]]
+    return [*ENTRYPOINT, *service["command"]]
 
 
 def environment(service: dict[str, Any], **exported: str) -> dict[str, str]:
     """Return the environment variables of the image and the service, given those `exported` on the host."""
-    lines = re.findall(r"^ENV (.*)$", DOCKERFILE, re.MULTILINE)
-    pairs = dict(pair.split("=", 1) for line in lines for pair in shlex.split(line))
-    return pairs | {
+    return VARIABLES | {
         name: re.sub(r"\$\{(\w+):-}", lambda found: exported.get(found[1], ""), value)
         for name, value in service["environment"].items()
     }
@@ -55,6 +51,24 @@ def test_compose_file_is_valid_by_the_specification() -> None:
     assert [error.message for error in validator.iter_errors(COMPOSE)] == []
     broken = COMPOSE | {"services": {"n1": COMPOSE["services"]["n1"] | {"restart_always": True}}}
     assert list(validator.iter_errors(broken)), "the schema refuses nothing"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("overrides", [(), ("encrypted.yaml",)])
+def test_compose_itself_accepts_and_merges_the_files(overrides: tuple[str, ...], tmp_path: Path) -> None:
+    flags = [f"--file={DEPLOY / name}" for name in ("compose.yaml", *overrides)]
+    command = [programs.need("docker-compose"), *flags, "config", "--format=json"]
+    variables = {"HOME": str(tmp_path), "DOCKER_HOST": f"unix://{tmp_path}/none", "TRIMARAN_PUSH_ALLOW": "public"}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stderr) == (0, "")
+    services = json.loads(done.stdout)["services"]
+    build = services["keys"]["build"]
+    assert Path(build["context"], build["dockerfile"]).samefile(DEPLOY / "Dockerfile")
+    for name in SERVICES:
+        config = load({"node": name}, VARIABLES | services[name]["environment"])
+        assert (list(config.peers), config.push_allow) == (list(SERVICES), "public")
+        assert config.storage_key == (Path("/keys/storage.key") if overrides else None)
+        assert "start_interval" not in services[name]["healthcheck"], "Docker Engine refuses it before version 25"
 
 
 def test_compose_builds_the_image_in_one_service_only() -> None:

@@ -1,13 +1,20 @@
 """The Helm chart renders valid, restricted objects, and keeps upgrades safe. `test_networks.py` runs its pods."""
 
+import asyncio
 import base64
 import json
+import os
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 import yaml
 
 from tests.deploy.helm import CHART, REQUIRED, HelmError, helm, render
+from tests.deploy.pods import command_line, relocated, variables
 from tests.manual.test_command_lines import parse
+from tests.processes.nodes import eventually
 from trimaran.api.access.sealing import read
 from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.node.config import load, shard_ports
@@ -43,6 +50,79 @@ def pod_of(objects):
     return objects[SET]["spec"]["template"]
 
 
+def containers_of(objects):
+    return pod_of(objects)["spec"]["initContainers"] + pod_of(objects)["spec"]["containers"]
+
+
+def prepare(objects, root, pod="trimaran-1"):
+    """Run a pod's init container with its mounts below `root`, and return the settings that its node then loads."""
+    init, node, *_ = containers_of(objects)
+    for mount in init["volumeMounts"]:
+        Path(relocated(mount["mountPath"], root)).mkdir(parents=True, exist_ok=True)
+    for name, text in objects["ConfigMap/trimaran"]["data"].items():
+        (root / "etc/trimaran/chart" / name).write_text(text)
+    command = [relocated(word, root) for word in command_line(init)]
+    subprocess.run(command, env=os.environ | variables(init, pod), check=True, timeout=60)
+    environment = {name: relocated(value, root) for name, value in variables(node, pod).items()}
+    return load({}, environment, root / "etc/trimaran/config/trimaran.toml")
+
+
+@pytest.mark.parametrize(
+    ("existing", "expected"),
+    [
+        (["lost+found"], "data/node"),
+        (["node/identity.json"], "data/node"),
+        (["identity.json"], "data"),
+        (["shard-0/log", "node/access-reset.json"], "data"),
+        (["restoring/log"], "data"),
+    ],
+)
+def test_chart_node_uses_the_data_that_its_volume_already_has(objects, tmp_path, existing, expected):
+    for path in (tmp_path / "data" / name for name in existing):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    for _ in range(2):  # an init container runs again after a reboot
+        assert prepare(objects, tmp_path).data.resolve(strict=True) == tmp_path / expected
+
+
+def test_chart_pod_with_two_data_directories_starts_only_for_maintenance(objects, tmp_path, capfd):
+    for name in ("data/shard-0", "data/node/shard-0"):
+        (tmp_path / name).mkdir(parents=True)
+    with pytest.raises(subprocess.CalledProcessError):
+        prepare(objects, tmp_path)
+    assert "set maintenance=true" in capfd.readouterr().err
+    assert not prepare(render({"maintenance": True}), tmp_path).data.exists()
+
+
+def test_chart_renames_a_node_at_its_address_and_refuses_to_forget_the_name(tmp_path):
+    values = {"nodeNames": {"trimaran-1": (name := "n" * 32), "trimaran-3": "later"}}
+    objects = render(values)
+    config = prepare(objects, tmp_path)
+    assert (config.node, list(config.peers)) == (name, ["trimaran-0", name, "trimaran-2"])
+    assert config.peers[name].startswith("trimaran-1.")
+    existing = [objects[SET], objects["ConfigMap/trimaran"]]
+    assert SET in render(values, existing=existing)
+    with pytest.raises(HelmError, match=f"renamed from {name} to trimaran-1"):
+        render({"nodeNames": None}, existing=existing)
+
+
+def test_chart_backup_container_outlives_a_backup_that_nears_the_memory_limit(tmp_path):
+    container = containers_of(render({"backup": BACKUP | {"resources": {"limits": {"memory": "100Mi"}}}}))[-1]
+    command = [*container["command"], sys.executable, "-c", "import signal; x = b'x' * (90 << 20); signal.pause()"]
+    environment, log = os.environ | variables(container, "trimaran-0"), tmp_path / "log"
+
+    async def is_killed():
+        return "exited with code 137" in log.read_text()
+
+    with log.open("w") as file, subprocess.Popen(command, env=environment, stderr=file) as shell:
+        try:
+            asyncio.run(eventually(is_killed, "the backup is killed"))
+            assert shell.poll() is None
+        finally:
+            shell.terminate()
+    assert "raise backup.resources.limits.memory" in log.read_text()
+
+
 def test_chart_passes_lint_and_its_schema_lists_every_value():
     helm("lint", "--strict", str(CHART), values=REQUIRED | EVERYTHING)
     schema = json.loads((CHART / "values.schema.json").read_text())["properties"]
@@ -50,8 +130,7 @@ def test_chart_passes_lint_and_its_schema_lists_every_value():
 
 
 def test_chart_configuration_is_valid_and_names_every_pod(objects, tmp_path):
-    (file := tmp_path / "trimaran.toml").write_text(objects["ConfigMap/trimaran"]["data"]["trimaran.toml"])
-    config = load({}, {"TRIMARAN_NODE": "trimaran-2"}, file)
+    config = prepare(objects, tmp_path, "trimaran-2")
     service = objects[f"Service/{objects[SET]['spec']['serviceName']}"]
     assert (service["spec"]["clusterIP"], service["spec"]["publishNotReadyAddresses"]) == ("None", True)
     domain = f"{service['metadata']['name']}.queues.svc.cluster.local"
@@ -61,8 +140,7 @@ def test_chart_configuration_is_valid_and_names_every_pod(objects, tmp_path):
 
 def test_chart_declares_the_shard_ports_and_opens_them_only_to_the_nodes(tmp_path):
     objects = render({"replicas": MEMBERS_MAX, "shardPorts": 3, "networkPolicy": {"enabled": True}})
-    (file := tmp_path / "trimaran.toml").write_text(objects["ConfigMap/trimaran"]["data"]["trimaran.toml"])
-    ports = [7700, 7800, *shard_ports(load({}, {"TRIMARAN_NODE": "trimaran-8"}, file))]
+    ports = [7700, 7800, *shard_ports(prepare(objects, tmp_path, "trimaran-8"))]
     assert ports[2:] == [7801, 7802, 7803]
     node = pod_of(objects)["spec"]["containers"][0]
     assert [port["containerPort"] for port in node["ports"]] == ports
@@ -76,7 +154,7 @@ def test_chart_declares_the_shard_ports_and_opens_them_only_to_the_nodes(tmp_pat
 
 def test_chart_commands_parse(objects):
     node, backup = pod_of(objects)["spec"]["containers"]
-    for program, *arguments in (node["command"], backup["args"]):
+    for program, *arguments in (command_line(node), backup["args"]):
         assert program == "trimaran"
         parse(arguments)
     assert backup["args"][-1] == "--follow"
@@ -95,7 +173,7 @@ def test_chart_selectors_ports_and_volumes_refer_to_what_exists(objects):
     (scraped,) = [s for s in services if monitor["selector"]["matchLabels"].items() <= s["metadata"]["labels"].items()]
     assert scraped["spec"]["publishNotReadyAddresses"], "a node that is not ready is the one to watch"
     assert monitor["endpoints"][0]["port"] in {port["name"] for port in scraped["spec"]["ports"]}
-    mounted = {mount["name"] for container in pod["spec"]["containers"] for mount in container["volumeMounts"]}
+    mounted = {mount["name"] for container in containers_of(objects) for mount in container["volumeMounts"]}
     assert mounted == {"data", *(volume["name"] for volume in pod["spec"]["volumes"])}
 
 
@@ -104,7 +182,7 @@ def test_chart_pods_meet_the_restricted_security_standard(objects):
     context = spec["securityContext"]
     assert (context["runAsNonRoot"], context["seccompProfile"]) == (True, {"type": "RuntimeDefault"})
     assert f"--uid {context['runAsUser']} " in (CHART.parents[1] / "compose/Dockerfile").read_text()
-    for container in spec["containers"]:
+    for container in containers_of(objects):
         assert container["securityContext"] == {
             "allowPrivilegeEscalation": False,
             "readOnlyRootFilesystem": True,
@@ -144,6 +222,9 @@ def test_chart_upgrade_can_repair_a_cluster_without_any_ready_pod(objects):
         ({"image": ""}, "set `image`"),
         ({"plainHttp": False}, "set either"),
         ({"https": {"existingSecret": "tls"}}, "set either"),
+        ({"nodeNames": {"1": "b"}}, "is no pod"),
+        ({"nodeNames": {"trimaran-1": "trimaran-2"}}, "two nodes would be named trimaran-2"),
+        ({"nodeNames": {"trimaran-1": "n" * 33}}, "cannot name a node"),
         ({"replica": 3}, "replica"),
         ({"replicas": MEMBERS_MAX + 1}, "replicas"),
         ({"config": {"peers": "a=b:1"}}, "the chart sets it"),

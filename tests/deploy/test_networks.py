@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.deploy import helm
+from tests.deploy import helm, programs
 from tests.deploy.machines import START_S, Machines, output, run_sandboxed
 from tests.deploy.pods import Pod
 from tests.manual.pages import ROOT, code_blocks
@@ -81,7 +81,7 @@ async def init_scenario(machines: Machines) -> None:
 
 
 def test_chart_pods_form_a_cluster_and_follow_their_host_names(tmp_path):
-    helm.need()
+    programs.need("helm")
     run_sandboxed(chart_scenario, tmp_path)
 
 
@@ -147,16 +147,22 @@ async def chart_scenario(machines: Machines) -> None:
     used = [pod.machine for pod in pods]
     for pod in pods:
         await pod.stop()
+    # Two volumes have their data in the root, as chart 0.1.0 left it. Without that data, there would be no majority.
+    for volume in (pod.volume("data") for pod in pods[1:]):
+        volume.chmod(0o2775)
+        for path in list((volume / "node").iterdir()):
+            path.rename(volume / path.name)
+        (volume / "node").rmdir()
     for pod, machine in zip(pods, used[1:] + used[:1], strict=True):
         pod.start(machine)
     await settle(machines.ipv6, "IPv6")
-    machines.key = created_key(await pods[1].exec("trimaran", "keys", "reset", "--data", "/data/node"))
+    machines.key = created_key(await pods[1].exec("trimaran", "keys", "reset", "--data", "/run/trimaran/data"))
     moved = [f"moved {pod.name}" for pod in reversed(pods)]
     assert await receive(machines, urls[2], **SERVICE) == ["installed", *moved, "rescheduled", "IPv6"]
 
 
 def test_chart_takes_backups_and_restores_them(tmp_path):
-    helm.need()
+    programs.need("helm")
     run_sandboxed(backup_scenario, tmp_path)
 
 

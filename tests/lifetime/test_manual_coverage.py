@@ -9,7 +9,7 @@ from tests.lifetime import manual, procedures
 
 NOT_PERFORMED = {
     ("containers.md", None): "needs a container engine; tests/deploy/test_compose.py checks the files",
-    ("kubernetes.md", None): "needs Kubernetes; tests/deploy/test_helm.py runs the chart's nodes",
+    ("kubernetes.md", None): "needs Kubernetes; tests/deploy/kubernetes/test_manual.py runs it",
     ("install.md", None): "changes no cluster; tests/deploy/test_installs.py runs it",
     ("deploy.md", "1. Install"): "changes no cluster; tests/deploy/test_installs.py runs it",
     ("deploy.md", "Backups"): "needs systemd; the run starts the unit's command, and tests/deploy checks the unit",

@@ -7,6 +7,9 @@ imagePullSecrets: []
 
 # The number of nodes. Changing it later needs a membership change first.
 replicas: 3
+# A node has its pod's name, unless it gets another here: {trimaran-1: trimaran-1b}. A pod needs a new node name, and an
+# empty volume, after its node was removed from the cluster or left behind by a forced recovery. Keep the entries.
+nodeNames: {}
 # The number of ports from 7801 on, and so the most replicas of data shards that one node can run.
 shardPorts: 16
 
@@ -66,9 +69,10 @@ clusterDomain: cluster.local
 
 # With OnDelete, you restart each pod yourself after `trimaran cluster may-stop`.
 updateStrategy: RollingUpdate
-# Upgrade even though a pod is not ready, or `replicas` has changed.
+# Upgrade even though a pod is not ready, or `replicas` or `nodeNames` has changed.
 skipUpgradeChecks: false
 # Run idle pods instead of nodes, so that you can restore or recover their volumes with `kubectl exec`.
+# Delete the pods after each change of this value: a rolling update stops at the first pod that is not ready.
 maintenance: false
 
 backup:
@@ -79,7 +83,8 @@ backup:
   keySecret: ""
   # A Secret of environment variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
   envSecret: ""
-  # A volume that all pods can mount at /backups: {nfs: {server: nas.example, path: /trimaran}}.
+  # A volume that all pods can mount at /backups: {persistentVolumeClaim: {claimName: trimaran-backups}}.
+  # The claim must be ReadWriteMany. The `restricted` Pod Security Standard allows NFS only through a claim.
   volume: {}
   every: 15m
   keep: 7d

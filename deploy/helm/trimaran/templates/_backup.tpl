@@ -8,11 +8,14 @@
 {{/*
 All pods of a StatefulSet have the same containers, so this one idles in all pods but one. The shell restarts a failed
 backup itself: a container that exits would make its pod unready, and so take a healthy node out of the Service.
+At the memory limit the kernel would kill the whole container, so the shell kills a backup that comes close to it.
 */}}
 {{- define "trimaran.backupContainer" -}}
 {{- $backup := .Values.backup -}}
 name: backup
 {{ include "trimaran.container" . }}
+  - name: MEMORY_LIMIT_KIB
+    valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: 1Ki}}
 {{- with $backup.envSecret }}
 envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
@@ -21,9 +24,17 @@ command:
   - -c
   - |
     trap 'kill $! 2>/dev/null; wait; exit 0' TERM
-    [ "$TRIMARAN_NODE" = {{ include "trimaran.name" . }}-{{ $backup.pod }} ] || set -- sleep infinity
+    [ "$POD_NAME" = {{ include "trimaran.name" . }}-{{ $backup.pod }} ] || while true; do sleep infinity & wait $!; done
     while true; do
-      "$@" & wait $!
+      "$@" &
+      while used_kib=$(grep -s RssAnon /proc/$!/status | tr -cd 0-9); [ -n "$used_kib" ]; do
+        if [ "$used_kib" -gt $((MEMORY_LIMIT_KIB * 9 / 10)) ]; then
+          echo "the backup is about to run out of memory: raise backup.resources.limits.memory" >&2
+          kill -KILL $!
+        fi
+        sleep 0.5
+      done
+      wait $!
       echo "the backup exited with code $?: restarting it in 10 s" >&2
       sleep 10 & wait $!
     done

@@ -1,4 +1,4 @@
-{{/* The name of the StatefulSet and of the clients' Service. A pod's name is also its node's name. */}}
+{{/* The name of the StatefulSet and of the clients' Service. */}}
 {{- define "trimaran.name" -}}
 {{ contains "trimaran" .Release.Name | ternary .Release.Name (printf "%s-trimaran" .Release.Name) }}
 {{- end }}
@@ -33,11 +33,18 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{ untilStep 7801 (add 7801 .Values.shardPorts | int) 1 | toJson }}
 {{- end }}
 
-{{/* The configuration file. The node's name comes from the environment. */}}
-{{- define "trimaran.config" -}}
-{{- $name := include "trimaran.name" . -}}
-# A subdirectory, because some provisioners make a volume's root writable by all users, which a node refuses.
-data = "/data/node"
+{{/* The name of each pod's node, as a JSON object. */}}
+{{- define "trimaran.nodeNames" -}}
+{{- $names := dict }}
+{{- range until (int .Values.replicas) }}
+  {{- $pod := printf "%s-%d" (include "trimaran.name" $) . }}
+  {{- $_ := set $names $pod (get ($.Values.nodeNames | default dict) $pod | default $pod) }}
+{{- end }}
+{{- toJson $names }}
+{{- end }}
+
+{{/* The settings that all nodes share. A change restarts the pods, which a change of the peers need not. */}}
+{{- define "trimaran.settings" -}}
 http = "*:7700"
 raft = "*:7800"
 shard_ports = "7801-{{ add 7800 .Values.shardPorts }}"
@@ -54,14 +61,9 @@ https_key = "/etc/trimaran/https/tls.key"
 {{- range $setting, $value := .Values.config }}
 {{ $setting }} = {{ toRawJson $value }}
 {{- end }}
-
-[peers]
-{{- range until (int .Values.replicas) }}
-{{ $name }}-{{ . }} = "{{ $name }}-{{ . }}.{{ $name }}-nodes.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:7800"
-{{- end }}
 {{- end }}
 
-{{/* The fields that the node's container and the backup container share. */}}
+{{/* The fields that all containers share. `env` comes last, so that a container can extend it. */}}
 {{- define "trimaran.container" -}}
 image: {{ .Values.image | quote }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}
@@ -70,7 +72,10 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 env:
-  - name: TRIMARAN_NODE
+  # The image sets this variable, and a variable overrides the configuration file.
+  - name: TRIMARAN_DATA
+    value: /run/trimaran/data
+  - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
   # For commands that you run with `kubectl exec`.
   - name: TRIMARAN_URL
@@ -79,7 +84,8 @@ env:
 
 {{- define "trimaran.mounts" -}}
 - {name: data, mountPath: /data}
-- {name: config, mountPath: /etc/trimaran/config, readOnly: true}
+- {name: run, mountPath: /run/trimaran, readOnly: true}
+- {name: pod-config, mountPath: /etc/trimaran/config, readOnly: true}
 - {name: seal, mountPath: /etc/trimaran/seal, readOnly: true}
 {{- if not .Values.plainHttp }}
 - {name: https, mountPath: /etc/trimaran/https, readOnly: true}

@@ -14,6 +14,20 @@
     {{- fail (printf "remove `config.%s`: the chart sets it" .) }}
   {{- end }}
 {{- end }}
+{{- range $pod, $_ := .Values.nodeNames }}
+  {{- if not (regexMatch (printf "^%s-(0|[1-9][0-9]?)$" $name) $pod) }}
+    {{- fail (printf "`nodeNames` has the key %s, which is no pod: use a name such as %s-1" $pod $name) }}
+  {{- end }}
+{{- end }}
+{{- $nodes := include "trimaran.nodeNames" . | fromJson }}
+{{- range $pod, $node := $nodes }}
+  {{- if not (regexMatch "^[A-Za-z][A-Za-z0-9_-]{0,31}$" $node) }}
+    {{- fail (printf "%s cannot name a node: set `nodeNames.%s` to at most 32 letters, digits, - and _, a letter first" $node $pod) }}
+  {{- end }}
+  {{- if has $node (omit $nodes $pod | values) }}
+    {{- fail (printf "two nodes would be named %s: choose another name in `nodeNames`" $node) }}
+  {{- end }}
+{{- end }}
 
 {{- with .Values.backup }}
   {{- if .enabled }}
@@ -38,6 +52,13 @@
   {{- $ready := dig "status" "readyReplicas" 0 $running | int }}
   {{- if ne $replicas (int .Values.replicas) }}
     {{- fail (printf "`replicas` would change from %d to %d: change the members with `trimaran cluster add` or `remove` first, then add --set skipUpgradeChecks=true" $replicas (int .Values.replicas)) }}
+  {{- end }}
+  {{- $files := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" dict }}
+  {{- range $pod, $node := $nodes }}
+    {{- $current := get $files (print $pod ".toml") | trim | trimPrefix "node = " | trimAll "\"" | default $pod }}
+    {{- if ne $current $node }}
+      {{- fail (printf "the node of %s would be renamed from %s to %s, and could not open its data: correct `nodeNames`, or add --set skipUpgradeChecks=true if the pod gets an empty volume" $pod $current $node) }}
+    {{- end }}
   {{- end }}
   {{- /* A rolling update starts with the last pod even if an earlier one is down. With none ready, it can do no harm. */}}
   {{- if and (eq .Values.updateStrategy "RollingUpdate") (not .Values.maintenance) (lt 0 $ready) (lt $ready $replicas) }}

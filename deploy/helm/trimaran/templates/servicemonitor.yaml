@@ -25,7 +25,7 @@ spec:
         {{- end }}
       {{- end }}
       relabelings:
-        # The alerts select one cluster by its job. A pod's name, unlike its address, survives a restart.
+        # The alerts select one cluster by its job and namespace. A pod's name, unlike its address, survives a restart.
         - {action: replace, targetLabel: job, replacement: {{ include "trimaran.name" . }}}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
 {{- end }}

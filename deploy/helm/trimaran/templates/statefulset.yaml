@@ -26,7 +26,7 @@ spec:
       labels: {{- merge (include "trimaran.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: node
-        checksum/config: {{ include "trimaran.config" . | sha256sum | quote }}
+        checksum/config: {{ print (include "trimaran.settings" .) .Values.clusterDomain | sha256sum | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -62,6 +62,8 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {{ toJson $pods }}
+      initContainers:
+        - {{- include "trimaran.prepareContainer" . | nindent 10 }}
       containers:
         - name: node
           {{- include "trimaran.container" . | nindent 10 }}
@@ -77,7 +79,7 @@ spec:
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
           {{- else }}
-          command: [trimaran, serve, --config, /etc/trimaran/config/trimaran.toml]
+          args: [serve, --config, /etc/trimaran/config/trimaran.toml]
           # A restart does not help a node that is catching up or has no leader, so only readiness uses /readyz.
           startupProbe:
             httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
@@ -115,6 +117,8 @@ spec:
         {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        - {name: run, emptyDir: {}}
+        - {name: pod-config, emptyDir: {}}
         - {name: config, configMap: {name: {{ $name }}}}
         # 288 is the mode 0440.
         - {name: seal, secret: {secretName: {{ include "trimaran.sealKeySecret" . | quote }}, defaultMode: 288}}
