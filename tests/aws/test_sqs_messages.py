@@ -109,10 +109,7 @@ RESERVED = "You can't use message attribute names beginning with 'AWS.' or 'Amaz
     [
         ({"": value("a")}, "The request must contain non-empty message (user) attribute names."),
         ({"a" * 257: value("a")}, "Message (user) attribute names must be shorter than 256 Bytes"),
-        *(
-            ({name: value("a")}, "can only contain upper and lower score")
-            for name in ("a b", "a/b", "a\n", "§", "a€")
-        ),
+        *(({name: value("a")}, "can only contain upper and lower score") for name in ("a b", "a/b", "a\n", "§", "a€")),
         *(({name: value("a")}, RESERVED) for name in ("AWS.a", "aws.a", "Amazon.", "amazon.x", ".a", "a.", "a..b")),
         ({f"a{number}": value("a") for number in range(11)}, "Number of message attributes [11] exceeds the allowed"),
         ({"a": value("")}, "Message (user) attribute 'a' must contain a non-empty value of type 'String'."),
