@@ -53,7 +53,7 @@ async def test_cluster_page_shows_the_last_backup_and_the_certificates_expiry(tm
         before = datetime.now(UTC)
         client.certificates = [
             Authority(tmp_path).tls("n1"),
-            SimpleNamespace(_expires_s=datetime(9999, 12, 31, tzinfo=UTC).timestamp()),
+            SimpleNamespace(expires_s=datetime(9999, 12, 31, tzinfo=UTC).timestamp()),
         ]
         text = (await visitor.get("/cluster")).text
     assert "last backup 12 h ago , expected every 1 d" in text

@@ -71,7 +71,9 @@ async def test_waiting_consumers_resources_and_key_usage_cover_all_nodes(tmp_pat
         async with ClientSession(f"{cluster.nodes[own].url}/console/", headers=admin) as http:
             assert "packer" in await (await http.get("queues/jobs/consumers")).text()
             page = Page(200, {}, await (await http.get("cluster")).text())
-            assert len(re.findall(r"disk [\d.]+ [MGT]iB free.*? memory [\d.]+ MiB", page.text)) == 3
+            assert (
+                len(re.findall(r"disk used [\d.]+ [KM]iB disk free [\d.]+ [MGT]iB memory [\d.]+ MiB", page.text)) == 3
+            )
         await cluster.ok(leader, "POST", "/v1/queues/jobs/messages", {"body": "x"}, **admin)
         await polling
         assert await waiting() == []
