@@ -53,7 +53,7 @@ async def show(visit: Visit) -> web.Response:
         backups=backups,
         never_ms=NEVER_MS,
         certificates=[
-            ("between nodes" if isinstance(each, Tls) else "HTTPS", int(1000 * each._expires_s))
+            ("between nodes" if isinstance(each, Tls) else "HTTPS", int(1000 * each.expires_s))
             for each in client.certificates
         ],
         resources=resources,

@@ -71,7 +71,7 @@ class WatchedCertificates(ABC):
         self._reminded_s: float | None = None
         self._cause = ""
         self._seen, self._tried_s = self._state(), wall_s()
-        self._expires_s = self._load()
+        self.expires_s = self._load()
         self._check_key()
 
     @abstractmethod
@@ -86,14 +86,14 @@ class WatchedCertificates(ABC):
         if has_changed or (self._cause and abs(self._wall_s() - self._tried_s) >= REFRESH_S):
             self._seen, self._tried_s = seen, self._wall_s()
             try:
-                self._expires_s = self._load()
+                self.expires_s = self._load()
             except TlsError as error:
                 if has_changed or str(error) != self._cause:
                     _log.error("new certificates cannot be used, the old ones stay in use", cause=str(error))
                 self._cause = str(error)
             else:
                 self._reminded_s, self._cause = None, ""
-                _log.info("certificates reloaded", cert=self._paths[0], expires=_date(self._expires_s))
+                _log.info("certificates reloaded", cert=self._paths[0], expires=_date(self.expires_s))
                 self._check_key()
         self._remind()
 
@@ -106,7 +106,7 @@ class WatchedCertificates(ABC):
     def warnings(self) -> list[str]:
         """Return warnings about unusable files and about the certificate's expiry, if there are any."""
         found = [f"new certificates cannot be used, the old ones stay in use: {self._cause}"] if self._cause else []
-        left_s, when = self._expires_s - self._wall_s(), _date(self._expires_s)
+        left_s, when = self.expires_s - self._wall_s(), _date(self.expires_s)
         if left_s <= 0:
             found.append(f"the certificate {self._paths[0]} has expired on {when}: {self.expired}")
         elif left_s <= EXPIRES_SOON_S:
@@ -116,14 +116,14 @@ class WatchedCertificates(ABC):
     @property
     def is_expired(self) -> bool:
         """Whether the certificate in use has expired."""
-        return self._expires_s <= self._wall_s()
+        return self.expires_s <= self._wall_s()
 
     def _check_key(self) -> None:
         warn_if_world_readable(self._paths[1])
 
     def _remind(self) -> None:
         now_s = self._wall_s()
-        if self._expires_s - now_s > EXPIRES_SOON_S:
+        if self.expires_s - now_s > EXPIRES_SOON_S:
             return
         if self._reminded_s is None or now_s - self._reminded_s > REMIND_S:
             self._reminded_s = now_s

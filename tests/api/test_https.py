@@ -232,7 +232,7 @@ async def test_cli_trusts_the_configured_ca(place: Place, monkeypatch: pytest.Mo
 
 
 def test_expired_certificate_is_reported(place: Place) -> None:
-    expires_s = place.certificate._expires_s
+    expires_s = place.certificate.expires_s
     late = Certificate(str(place.cert), str(place.key), wall_s=lambda: expires_s + 1)
     assert "has expired" in late.warnings()[0]
     assert "clients refuse it" in late.warnings()[0]
