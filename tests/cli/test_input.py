@@ -278,6 +278,8 @@ async def test_empty_settings_file_creates_a_queue_but_never_resets_one(node):
     kept = await ask(node, "PUT", "/v1/queues/q", b"")
     assert (kept.status, kept["changed"], kept["settings"]["attempts_max"]) == (200, False, 5)
     assert "no body" in kept["warnings"][0]
+    for _ in range(2):
+        assert (await ask(node, "PUT", "/v1/queues/q", b"", **{"Idempotency-Key": "k"})).status == 200
     assert (await ask(node, "PUT", "/v1/queues/q", {}))["settings"]["attempts_max"] == 0
 
 
