@@ -20,7 +20,7 @@ from tests.deploy.pods import Pod
 
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 APPS = f"/apis/apps/v1/namespaces/{NAMESPACE}"
-_SYNC_S = 0.3
+POLL_S = 0.3
 
 
 class ScheduledPod(Pod):
@@ -76,7 +76,7 @@ class Kubelet:
     async def run(self) -> None:
         while True:
             await asyncio.gather(*map(self._sync, (await self._api.call("GET", f"{CORE}/pods"))["items"]))
-            await asyncio.sleep(_SYNC_S)
+            await asyncio.sleep(POLL_S)
 
     async def lose(self, name: str) -> None:
         """Destroy a pod with its local volume. Its successors stay Pending until they get another claim."""
