@@ -14,8 +14,10 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.aws.errors import AwsError
+from trimaran.api.aws.sns.topic_attributes import DATA_PROTECTION, TAG_PREFIX, check_topic_attribute
 from trimaran.api.http.fields import describe
-from trimaran.api.http.problem import SERVER, refused
+from trimaran.api.http.problem import SERVER, invalid, refused
 from trimaran.api.http.request import SETTINGS, queue_name, read, respond, wants_msgpack
 from trimaran.api.native.queues import check_settings
 from trimaran.api.native.quotas import QuotaIn, read_quota
@@ -56,8 +58,17 @@ async def check_queue_settings(request: web.Request) -> web.Response:
 
 
 async def check_topic(request: web.Request) -> web.Response:
-    """Check a topic without creating it."""
-    return await _check(request, await read_topic(request))
+    """Check a topic without creating it. Its attributes must also be valid in SNS."""
+    put = await read_topic(request)
+    for name, text in put.labels.items():
+        if text and name != DATA_PROTECTION and not name.startswith(TAG_PREFIX):
+            try:
+                stored = check_topic_attribute(name, text, fifo=put.fifo)
+            except AwsError as error:
+                raise invalid(f"$.labels.{name[:100]}", str(error), "See docs/use/sns.md for the attributes.") from None
+            if stored != text:
+                raise invalid(f"$.labels.{name}", "SNS stores this in another spelling", f'Write "{stored}".')
+    return await _check(request, put)
 
 
 async def check_subscription(request: web.Request) -> web.Response:

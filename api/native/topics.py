@@ -56,6 +56,9 @@ class TopicIn(RequestBody):
 
     fifo: bool = False
     dedup_scope: _DedupScope | UnsetType = UNSET
+    labels: Annotated[
+        dict[str, str], describe("SNS attributes and tags to set, as a GET returns them. An empty value removes one.")
+    ] = {}
 
 
 class SubscriptionIn(RequestBody):
@@ -155,7 +158,7 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
 async def read_topic(request: web.Request) -> PutTopic:
     """Validate a request that creates a topic. Raises `Problem`."""
     topic, params = queue_name(request, "topic"), await read(request, TopicIn)
-    labels = {}
+    labels = dict(params.labels)
     if params.dedup_scope is not UNSET:
         if not params.fifo:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")

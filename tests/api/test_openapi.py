@@ -78,7 +78,7 @@ def test_openapi_lists_an_idempotency_key_for_every_write() -> None:
     keyed = {way for way, each in described.items() if any(p["name"] == "Idempotency-Key" for p in each["parameters"])}
     writes = {way for way in described if way[0] != "get"} | {("get", "/receive_message")}
     of_the_cluster = {way for way in writes if way[1].startswith(("/v1/cluster/", "/v1/shards/"))}
-    store_nothing = {("post", "/v1/queues/{queue}/push/test")}
+    store_nothing = {("post", "/v1/queues/{queue}/push/test")} | {way for way in writes if way[1].endswith("/check")}
     assert keyed == writes - of_the_cluster - store_nothing - {("post", "/")}
 
 

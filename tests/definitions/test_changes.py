@@ -13,7 +13,9 @@ from trimaran.storage.operations.topics import DeleteSubscription, PutSubscripti
 
 async def test_apply_restores_defaults_but_ends_a_pause_only_on_request(operator):
     text = "[queues.a]\n{}\n[topics.t]\nfifo = true\n{}\n"
-    await operator.apply(text.format('lease = "1m"\nrate.messages = 5\npaused = true', 'dedup_scope = "group"'))
+    await operator.apply(
+        text.format('lease = "1m"\nrate.messages = 5\npaused = true', 'dedup_scope = "group"\ntags.a = "b"')
+    )
     output = await operator.apply(text.format('lease = "2m"', ""))
     assert output.startswith(
         'update [queues.a]\n  - lease = "1m"\n  + lease = "2m"\n  - rate = { messages = 5 }\nupdate'
@@ -74,6 +76,7 @@ async def test_apply_refuses_a_plan_that_became_outdated_during_confirmation(ope
         ('retention = "90m"', 37),
         ('retention = "1m"', 42),
         ('retention = "1m"\non_expiry = "dead_letter"\ndead_letter_queue = "dead"', 0),
+        ('retention = "1m"\non_expiry = "dead_letter"\ndead_letter_queue = "dead"\n[queues.dead]\nbytes_max = 1', 42),
         ("messages_max = 10", 0),
         ('messages_max = 10\noverflow = "drop_oldest"', 32),
         ('bytes_max = 1\noverflow = "drop_oldest"', 42),
@@ -93,6 +96,22 @@ async def test_plan_counts_the_messages_that_a_setting_drops(operator, monkeypat
     client.pass_time(1000)
     left = sum(each["ready"] for each in (await operator.http("GET", "queues"))["queues"])
     assert left == (42 - count if "retention" in settings else 42)
+
+
+async def test_prune_protects_queues_that_delete_themselves(operator):
+    queue = '[queues.a]\ndelete_unused_after = "1h"\n'
+    await operator.apply(queue + '[topics.t.subscriptions.s]\nqueue = "a"')
+    assert "Keep the topic" in await operator.apply(queue, "--prune", code=2)
+    await operator.apply(f'{queue}push.url = "{operator.endpoint.url}"')
+    await operator.send("a", 3)
+    assert "! drops up to 3 messages if the queue stays unused" in await operator.apply(queue, "--prune", code=2)
+
+
+async def test_export_warns_of_a_reference_that_only_this_cluster_accepts(operator):
+    await operator.http("PUT", "queues/a", {"dead_letter_queue": "gone"})
+    text = await operator.export()
+    assert "would refuse queues.a.dead_letter_queue" in operator.err
+    await operator.apply(text + 'lease = "1m"')
 
 
 async def test_apply_orders_dependent_changes(operator):
@@ -129,6 +148,9 @@ async def test_resources_of_running_programs_are_neither_exported_nor_pruned(ope
     await operator.apply(jobs + 'tags.team = "shop"')
     settings = (await operator.http("GET", "queues/jobs"))["settings"]
     assert (settings["attempts_max"], settings["tags"]) == (20, {"default-task-attempts": "5 of 20", "team": "shop"})
+    await operator.apply(jobs.replace("5", "6"))
+    assert (await operator.http("GET", "queues/jobs"))["settings"]["attempts_max"] == 20
+    assert "attempts_max = 6" in await operator.export()
     await operator.apply(jobs.replace("5", "20"))
     assert "attempts_max = 20" in await operator.export()
 

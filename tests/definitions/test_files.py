@@ -41,6 +41,8 @@ dead_letters_from = ["a"]
 [topics.t]
 fifo = true
 dedup_scope = "group"
+tags = { empty = "" }
+sns = { ContentBasedDeduplication = "true" }
 
 [topics.t.subscriptions.push]
 queue = "b.fifo"
@@ -88,7 +90,7 @@ async def test_definitions_of_the_manual_apply_as_editors_save_them(operator, en
 async def test_definitions_in_other_spellings_converge_and_keep_their_digits(operator):
     text = """
         queues.a = { lease_ms = 30_000, attempts-max = "5", fair = "Yes", overflow = "REJECT", backoff = { base = "1 sec" } }
-        topics.t.subscriptions.s = { queue = "a", filter = { b = [0.10], a = [1e2, 0.1234567890123456789] } }
+        topics.t.subscriptions.s = { queue = "a", filter = { b = [0.10], a = [1e2, 5e0, 0.1234567890123456789] } }
         [schedules.s]
         queue = "a"
         cron = "0 9 * * FRI-MON"
@@ -122,6 +124,10 @@ async def test_definitions_in_other_spellings_converge_and_keep_their_digits(ope
         ("lease_ms = 1", "1000"),
         ('lease = "1m"\nlease_ms = 5', "another spelling"),
         ("attempts_max = false", "int"),
+        ("tags = { a = 1 }", "table of strings"),
+        ('tags.default-task-attempts = "1 of 2"', "task workers"),
+        ('[topics.t]\nsns.SignatureVersion = "3"', "1 or 2"),
+        ('[topics.t]\nfifo = true\nsns.ContentBasedDeduplication = "True"', 'Write "true"'),
         ("attempts_max = inf", "finite"),
         ("tags = { day = 2026-01-01 }", "in quotes"),
         ('overflow = "drop_oldest"', "without messages_max"),
@@ -172,5 +178,7 @@ def test_definitions_have_every_field_of_the_api():
         "quota": QuotaIn,
     }
     for kind, request in requests.items():
-        assert set(DEFAULTS[kind]) == set(request.__struct_fields__)
+        assert {"labels" if name in ("sns", "tags") else name for name in DEFAULTS[kind]} == set(
+            request.__struct_fields__
+        )
     assert {*NESTED_DEFAULTS["message"], "at"} == set(MessageIn.__struct_fields__)

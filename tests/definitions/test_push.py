@@ -45,7 +45,14 @@ async def test_push_credentials_come_from_the_environment_and_rotate(operator, m
 
 
 @pytest.mark.parametrize(
-    "url", ["http://hush@{}/", "http://a:hush@{}/", "http://{}/?hush", "http://{}/a/hushX0123456789ab"]
+    "url",
+    [
+        "http://hush@{}/",
+        "http://a:hush@{}/",
+        "http://{}/?hush",
+        "http://{}/hush.A1.b2%2B",
+        "http://{}/a/hushX0123456789ab",
+    ],
 )
 async def test_push_url_with_a_credential_is_not_printed(operator, url):
     output = await operator.apply(f'queues.mails.push.url = "{url.format(operator.endpoint.url.split("/")[2])}"')

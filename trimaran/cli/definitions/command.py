@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import sys
 from contextlib import closing
+from itertools import islice
 from typing import Annotated
 
 from cyclopts import Parameter
 
 from trimaran.cli.definitions.connection import RetryingClient
+from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.execution import execute
 from trimaran.cli.definitions.losses import messages
 from trimaran.cli.definitions.plan import Plan
-from trimaran.cli.definitions.reader import DefinitionsFile
+from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
 from trimaran.cli.definitions.report import print_plan
 from trimaran.cli.definitions.state import ClusterState
-from trimaran.cli.definitions.writer import file_lines
+from trimaran.cli.definitions.writer import dotted, file_lines
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
@@ -46,6 +48,8 @@ def export(
     sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(state.managed(scope), scope))
     if omissions := state.omissions(scope):
         print_stderr(f"Not exported: {'; '.join(omissions)}")
+    for error in islice(conflicts({}, state.managed(scope)), ERRORS_SHOWN_MAX):
+        print_stderr(f"warning: an empty cluster would refuse {dotted(error.path)}: {error}")
     return Exit.DONE
 
 

@@ -5,19 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from trimaran.cli.definitions.resources import Fields, InvalidError, Resource, references
-from trimaran.cli.definitions.state import SNS_ENDPOINTS, ClusterState
 from trimaran.cli.definitions.writer import dotted
 
 
-def conflicts(state: ClusterState, final: Mapping[Resource, Fields]) -> Iterator[InvalidError]:
-    """Yield the conflicts that a change from `state` to `final` causes. Existing ones do not prevent other changes."""
+def conflicts(current: Mapping[Resource, Fields], final: Mapping[Resource, Fields]) -> Iterator[InvalidError]:
+    """Yield the conflicts that a change from `current` to `final` causes. Existing ones prevent no other change."""
     for resource, fields in final.items():
-        old = state.definitions.get(resource)
-        if resource.parent and resource.parent not in final:  # an unmanaged subscription goes with its topic
-            if state.unmanaged.get(resource) == SNS_ENDPOINTS:
-                cause = (
-                    "--prune would delete this SNS subscription with its topic. Keep the topic, or unsubscribe first"
-                )
+        old = current.get(resource)
+        if resource.parent and resource.parent not in final:
+            if references(fields).get("queue") in final:
+                cause = "--prune would delete this subscription with its topic. Keep the topic, or unsubscribe first"
                 yield InvalidError(resource.table, cause)
             continue
         if old is not None and old.get("fifo") != fields.get("fifo"):
@@ -26,8 +23,8 @@ def conflicts(state: ClusterState, final: Mapping[Resource, Fields]) -> Iterator
         for name, target in references(fields).items():
             is_new = old is None or old.get(name) != target.name
             if target in final:
-                cause = _mismatch(resource, name, final) if is_new or target not in state.definitions else ""
-            elif target in state.definitions:
+                cause = _mismatch(resource, name, final) if is_new or target not in current else ""
+            elif target in current:
                 cause = f"--prune would delete the {target.kind} that this names. Add [{dotted(target.table)}]"
             else:
                 is_needed = is_new or (resource.kind == "subscription" and name == "queue" and fields != old)

@@ -31,7 +31,7 @@ def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
             progress.run(partial(_make, client, secrets), list(changes))
     except (CommandError, KeyboardInterrupt):
         print_stderr(
-            f"Stopped after {progress.done:,} of {len(plan.changes):,} changes. Apply the file again for the rest."
+            f"Stopped after {progress.done:,} of {len(plan.changes):,} changes. The next apply continues there."
         )
         raise
 

@@ -16,11 +16,19 @@ def loss_by_deletion(queue: QueueOut) -> Loss | None:
     return Loss(count, f"deletes {messages(count)}") if (count := _stored(queue)) else None
 
 
-def loss_by_update(client: Client, queue: QueueOut, changed: Fields) -> Loss | None:
-    """Return the loss if the queue gets the `changed` settings."""
+def loss_without_target(queue: QueueOut) -> Loss | None:
+    """Return the loss if a queue that deletes itself loses its push target, which has kept it in use."""
+    count = _stored(queue)
+    return Loss(count, f"drops up to {messages(count)} if the queue stays unused") if count else None
+
+
+def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter_queue: Fields | None) -> Loss | None:
+    """Return the loss if the queue gets the `changed` settings, and the dead-letter queue with this definition."""
     old, new, stored = queue["settings"], queue["settings"] | changed, _stored(queue)
     causes: dict[str, int] = {}
-    if stored and new["on_expiry"] == "drop" and (new["retention_ms"] < old["retention_ms"] or "on_expiry" in changed):
+    may_be_full = dead_letter_queue is None or dead_letter_queue.keys() & {"messages_max", "bytes_max"}
+    drops_expired = new["on_expiry"] == "drop" or may_be_full
+    if stored and drops_expired and (new["retention_ms"] < old["retention_ms"] or changed.get("on_expiry") == "drop"):
         causes["older than the retention"] = min(stored, _count_older(client, queue, new["retention_ms"]))
     if new["overflow"] == "drop_oldest" and changed.keys() & {"overflow", "messages_max", "bytes_max"}:
         excess = max(0, stored - new["messages_max"]) if new["messages_max"] else 0

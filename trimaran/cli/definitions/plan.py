@@ -8,14 +8,15 @@ from functools import partial
 from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
 from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
 from trimaran.cli.definitions.consistency import conflicts
-from trimaran.cli.definitions.losses import loss_by_deletion, loss_by_update
+from trimaran.cli.definitions.losses import loss_by_deletion, loss_by_update, loss_without_target
 from trimaran.cli.definitions.push import plan_target
 from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, Resource, definition, references
 from trimaran.cli.definitions.state import ClusterState
+from trimaran.cli.definitions.topics import topic_request
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import UsageError
-from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 
 
 class Plan:
@@ -34,7 +35,12 @@ class Plan:
         self.final = {each: fields for each, fields in self.state.definitions.items() if each not in deleted}
         self.final |= {each: self._wanted(each) for each in file.resources}
         results = Progress("definitions checked", len(file.resources)).run(self._try_planning, file.resources)
-        file.reject([*(each for each in results if isinstance(each, InvalidError)), *conflicts(self.state, self.final)])
+        file.reject(
+            [
+                *(each for each in results if isinstance(each, InvalidError)),
+                *conflicts(self.state.definitions, self.final),
+            ]
+        )
         changes = [*(each for each in results if isinstance(each, Change)), *map(self._deletion, deleted)]
         self.changes = sorted(changes, key=lambda change: change.resource.position)
 
@@ -58,14 +64,15 @@ class Plan:
 
     def _plan(self, resource: Resource, old: Fields | None, new: Fields) -> Change | None:
         if resource.kind == "push":
-            return plan_target(resource, old, new, partial(self._check, resource))
+            return plan_target(
+                resource, None if resource in self.state.unreadable else old, new, partial(self._check, resource)
+            )
         if old is not None and not changed_fields(old, new):
             return None
-        body, response = new, self._check(resource, new)
+        body = topic_request(old or {}, new) if resource.kind == "topic" else new
+        response = self._check(resource, body)
         if resource.kind == "schedule":  # a node stores time zones, cron expressions and bodies in one spelling
             new = definition("schedule", response["settings"])
-        elif resource.kind == "topic" and "fifo" in new:  # an omitted dedup_scope would keep its value
-            body = DEFAULTS["topic"] | new
         if old is None:
             return Change("create", resource, [Request("PUT", body)], diff_lines({}, new, list(new)))
         if not (names := changed_fields(old, new)):
@@ -77,17 +84,19 @@ class Plan:
     def _queue_update(self, resource: Resource, names: list[str], lines: list[str]) -> Change:
         queue, new = self.state.queues[resource.name], DEFAULTS["queue"] | self.final[resource]
         settings, changed = queue["settings"], {name: new[name] for name in names}
-        if "attempts_max" in changed:
-            changed["tags"] = new["tags"]
-        elif "tags" in changed and DEFAULT_ATTEMPTS_TAG in settings["tags"]:
-            changed["tags"] = new["tags"] | {DEFAULT_ATTEMPTS_TAG: settings["tags"][DEFAULT_ATTEMPTS_TAG]}
+        if changed.keys() & {"attempts_max", "tags"}:
+            changed |= _attempts_and_tags(AttemptLimits.of(settings), new)
         # The loss also depends on settings that stay, so all must be as they were read.
         request = Request("PATCH", changed | {"instead_of": settings})
-        return Change("update", resource, [request], lines, loss_by_update(self._client, queue, changed))
+        dead_letter_queue = self.final.get(Resource("queue", new["dead_letter_queue"] or ""))
+        loss = loss_by_update(self._client, queue, changed, dead_letter_queue)
+        return Change("update", resource, [request], lines, loss)
 
     def _deletion(self, resource: Resource) -> Change:
         if resource.kind != "queue":
-            return Change("delete", resource, [Request("DELETE")], [])
+            fields = self.final.get(Resource("queue", resource.name), {}) if resource.kind == "push" else {}
+            loss = loss_without_target(self.state.queues[resource.name]) if "delete_unused_after_ms" in fields else None
+            return Change("delete", resource, [Request("DELETE")], [], loss)
         queue = self.state.queues[resource.name]
         request = Request("DELETE", suffix=f"?last_id={queue['last_id']}")
         return Change("delete", resource, [request], [], loss_by_deletion(queue))
@@ -106,12 +115,21 @@ class Plan:
             raise _as_invalid(resource, body, refused.problem) from refused
 
 
+def _attempts_and_tags(current: AttemptLimits, new: Fields) -> Fields:
+    """Return both settings, so that an `attempts_max` which task workers have raised stays raised."""
+    attempts, highest = new["attempts_max"], current.highest
+    if current.default < highest and 0 < attempts < highest:
+        return {"attempts_max": highest, "tags": new["tags"] | {DEFAULT_ATTEMPTS_TAG: f"{attempts} of {highest}"}}
+    return {"attempts_max": attempts, "tags": new["tags"]}
+
+
 def _as_invalid(resource: Resource, body: Fields, problem: Fields) -> InvalidError:
     """Express a node's refusal in the file's terms."""
     field, remedy = problem.get("field", ""), problem.get("remedy", "")
     detail = problem.get("detail", "").removeprefix(f"{field}: ").rstrip(".")
     if field.endswith("_ms") and "limit" in problem:
-        detail += " (in milliseconds)"
+        detail, remedy = f"{detail} (in milliseconds)", ""
+    field = field.replace("[...]", "").replace("$.labels", "$.sns")
     keys = [key.removesuffix("_ms") for key in re.findall(r"[./]([^./\[]+)", field)]
     if problem.get("type", "").endswith(":different-shards"):
         keys = [name for name, target in references(body).items() if target.name in detail.split()][-1:]

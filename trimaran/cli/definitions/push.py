@@ -12,23 +12,23 @@ from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, R
 from trimaran.cli.definitions.writer import assignment, dotted
 
 _CREDENTIALS = ("url", "secret", "headers")
-_MAY_HOLD_SECRET = re.compile(r"[@?]|//[^/]*/.*?(?=[\w-]{16})[\w-]*[A-Z\d]")
-"""Matches a URL with a user, a query, or a long word with capitals or digits in its path."""
+_MAY_HOLD_SECRET = re.compile(r"[@?]|//[^/]*/.*?(?=[^/]{10})[^/]*[A-Z\d]")
+"""Matches a URL with a user, a query, or a path segment of ten characters with a capital or a digit."""
 
 
 def exported_target(target: Fields) -> Fields:
     """Return the definition of a listed target, with a variable in place of each credential."""
-    queue = target["queue"]
-    if not re.fullmatch(r"[a-z0-9-]+", queue):  # a-b, a_b and A-B must not share their credentials
-        queue += f"_{crc32(queue.encode()):08x}"
 
     def variable(part: str) -> Variable:
-        return Variable(re.sub(r"\W", "_", f"PUSH_{queue}_{part}").upper())
+        name = f"push-{target['queue']}-{part.lower()}"
+        if not re.fullmatch(r"[a-z0-9-]+", name):  # a-b, a_b and A-B must not share their credentials
+            name += f"-{crc32(name.encode()):08x}"
+        return Variable(re.sub(r"\W", "_", name).upper())
 
     url = target["url"]
     fields: Fields = {"url": url if url and not _MAY_HOLD_SECRET.search(url) else variable("url")}
     if target["header_names"]:
-        fields["headers"] = {name: variable(f"header_{name}") for name in target["header_names"]}
+        fields["headers"] = {name: variable(f"header-{name}") for name in target["header_names"]}
     return fields | _settings(target)
 
 
@@ -50,7 +50,7 @@ def plan_target(
     added = [name for name in headers if name not in old_headers or f"headers.{name}" in differences]
     removed = [name for name in old_headers if name not in headers]
     if old is None:
-        _require(resource, new, "a new target needs")
+        _require(resource, new, "a target that is new, or has lost its seal key, needs")
     elif added or removed or "url" in differences:
         _require(resource, {"headers": headers}, "a change of the URL or of a header needs all headers, including")
     else:
@@ -58,7 +58,8 @@ def plan_target(
 
     lines = []
     if "url" in differences:
-        lines += [f"- {assignment('url', before['url'])}"] if isinstance(before.get("url"), str) else []
+        if isinstance(before.get("url"), str) and isinstance(new["url"], str):
+            lines.append(f"- {assignment('url', before['url'])}")
         lines.append(f"+ {assignment('url', _without_secret(new['url']))}")
     lines += [f"{sign} {dotted(('headers', name))}" for sign, names in (("-", removed), ("+", added)) for name in names]
     lines += diff_lines(_settings(before), _settings(new), changed_fields(_settings(before), _settings(new)))

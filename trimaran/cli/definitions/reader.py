@@ -74,7 +74,7 @@ class DefinitionsFile:
         shown = [f"{self.name}{f':{line}' if line else ''}: {key}: {printable(text)}" for line, key, text in found]
         if len(shown) > ERRORS_SHOWN_MAX:
             shown[ERRORS_SHOWN_MAX:] = [f"and {len(shown) - ERRORS_SHOWN_MAX:,} more"]
-        raise UsageError("\n".join((f"{self.name} cannot be applied, and nothing was changed", *shown)))
+        raise UsageError("\n".join((f"{self.name} has errors, so none of it was applied", *shown)))
 
     def _parse(self) -> Fields:
         try:

@@ -27,7 +27,7 @@ DEFAULTS: dict[Kind, Fields] = {
     "queue": msgspec.structs.asdict(QueueSettings()),
     "push": dict.fromkeys(("url", "secret"))
     | {"headers": {}, "timeout_ms": _PUSH.timeout_ms, "concurrency": _PUSH.concurrency, "format": _PUSH.format},
-    "topic": {"fifo": False, "dedup_scope": "topic"},
+    "topic": {"fifo": False, "dedup_scope": "topic", "tags": {}, "sns": {}},
     "subscription": dict.fromkeys(("queue", "dead_letter_queue", "filter"))
     | {"filter_on": "attributes", "pattern": "#", "sns_envelope": False},
     "schedule": dict.fromkeys(("queue", "topic", "cron", "every_ms"))
@@ -110,7 +110,11 @@ def is_same(one: object, other: object) -> bool:
     """Compare two values as JSON, in which true is not 1. Numbers count with the precision that a node returns."""
     if type(one) is type(other) and not (one and isinstance(one, dict | list)):
         return one == other
-    return json.dumps(one, sort_keys=True, default=float) == json.dumps(other, sort_keys=True, default=float)
+    return _as_json(one) == _as_json(other)
+
+
+def _as_json(value: object) -> str:
+    return json.dumps(value, sort_keys=True, default=lambda number: json.loads(str(number)))
 
 
 def references(fields: Fields) -> dict[str, Resource]:

@@ -9,14 +9,13 @@ from trimaran.api.responses import QueueOut, QuotasOut, TopicOut
 from trimaran.cli.definitions.connection import OldNodeError, Progress
 from trimaran.cli.definitions.push import exported_target
 from trimaran.cli.definitions.resources import Fields, Resource, definition, references
+from trimaran.cli.definitions.topics import topic_fields
 from trimaran.cli.terminal.client import Client, Refused, path_of
-from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 from trimaran.storage.roles import matcher
 from trimaran.storage.subscription_queues import is_subscription_queue
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 from trimaran.tasks.schedules import periodic_task
 
-SNS_ENDPOINTS = "SNS subscriptions of HTTP endpoints"
 _SNS_QUEUES = "queues of such subscriptions"
 
 
@@ -32,7 +31,8 @@ class ClusterState:
         self.definitions: dict[Resource, Fields] = {}
         self.unmanaged: dict[Resource, str] = {}
         self.queues = {each["queue"]: each for each in client.pages("/v1/queues", "queue", returns=QueueOut)}
-        self._topics = client.pages("/v1/topics", "topic", returns=TopicOut)
+        self.unreadable: set[Resource] = set()
+        """Push targets that were encrypted with another seal key."""
         self._add_queues()
         self._add_push_targets()
         self._add_topics()
@@ -53,11 +53,8 @@ class ClusterState:
         is_in_scope = matcher(scope)
         counts = Counter(reason for each, reason in self.unmanaged.items() if is_in_scope(each.name))
         del counts[_SNS_QUEUES]
-        counts["SNS attributes and tags of topics"] = sum(
-            len(each.get("labels", {}).keys() - {SCOPE_LABEL}) for each in self._topics if is_in_scope(each["topic"])
-        )
         quotas = [] if self._has_quotas else ["quotas, which need an admin key"]
-        return [f"{reason} ({count:,})" for reason, count in counts.items() if count] + quotas
+        return [f"{reason} ({count:,})" for reason, count in counts.items()] + quotas
 
     def _add(self, resource: Resource, fields: Fields, unmanaged: str = "") -> None:
         self.definitions[resource] = definition(resource.kind, fields)
@@ -76,17 +73,17 @@ class ClusterState:
             self._add(Resource("queue", name), fields, _SNS_QUEUES if is_subscription_queue(name) else reason)
 
     def _add_topics(self) -> None:
-        for topic in self._topics:
-            scope = "group" if topic.get("labels", {}).get(SCOPE_LABEL) == GROUP_SCOPE else "topic"
-            self._add(Resource("topic", topic["topic"]), {"fifo": topic["fifo"], "dedup_scope": scope})
-        names = [topic["topic"] for topic in self._topics if topic["subscriptions"]]
+        topics = self._client.pages("/v1/topics", "topic", returns=TopicOut)
+        for topic in topics:
+            self._add(Resource("topic", topic["topic"]), topic_fields(topic))
+        names = [topic["topic"] for topic in topics if topic["subscriptions"]]
         for subscriptions in Progress("topics read", len(names)).run(self._read_subscriptions, names):
             for each in subscriptions:
                 if "sns_envelope" not in each:
                     raise OldNodeError
                 reason = ""
                 if is_subscription_queue(each["queue"]):
-                    reason = SNS_ENDPOINTS
+                    reason = "SNS subscriptions of HTTP endpoints"
                 elif not each["queue_exists"] or Resource("queue", each["queue"]) in self.unmanaged:
                     reason = "subscriptions of queues that are missing or delete themselves"
                 self._add(Resource("subscription", each["topic"], each["subscription"]), each, reason)
@@ -106,6 +103,7 @@ class ClusterState:
             resource, queue = Resource("push", each["queue"]), Resource("queue", each["queue"])
             if queue in self.definitions and not is_subscription_queue(queue.name):
                 self.definitions[resource] = exported_target(each)
+                self.unreadable |= set() if each["url"] else {resource}
                 self.unmanaged.pop(queue, None)  # a queue with a target never deletes itself
 
     def _add_quotas(self) -> bool:

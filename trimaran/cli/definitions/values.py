@@ -13,6 +13,8 @@ from typing import Any
 
 from trimaran.api.input.values import parse_bool, parse_duration_ms, parse_size
 from trimaran.cli.definitions.resources import Fields, Variable
+from trimaran.storage.operations.topics import SCOPE_LABEL
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
 
 NESTING_MAX = 100
 _CHOICES = ("on_expiry", "overflow", "dedup_by", "dedup_scope", "kind", "format", "filter_on", "overlap", "catch_up")
@@ -38,17 +40,25 @@ def convert(key: str, name: str, value: Any, default: object) -> Any:
         return parse_duration_ms(str(value), bare_unit_ms=1)
     if "bytes" in name:
         return parse_size(str(value))
-    if name in ("url", "secret"):
-        return _credential(value)
-    if name == "headers":
-        if not isinstance(value, dict):
-            raise ValueError('expected a table, such as { Authorization = { env = "TOKEN" } }')
-        return {header: _credential(text) for header, text in value.items()}
+    if name in ("url", "secret", "headers"):
+        return _headers(value) if name == "headers" else _credential(value)
+    if name in ("tags", "sqs", "sns"):
+        return _labels(name, value)
     if isinstance(default, bool):
         return parse_bool(str(value))
     if isinstance(value, str) and isinstance(default, int) and value.strip().isdecimal():
         return int(value)
     return value.strip().lower() if name in _CHOICES and isinstance(value, str) else value
+
+
+def _labels(field: str, value: object) -> Fields:
+    if not isinstance(value, dict) or not all(isinstance(text, str) for text in value.values()):
+        raise ValueError('expected a table of strings, such as { name = "1" }')
+    if field == "tags" and DEFAULT_ATTEMPTS_TAG in value:
+        raise ValueError(f"task workers maintain the tag {DEFAULT_ATTEMPTS_TAG}: remove it")
+    if field == "sns" and any(name == SCOPE_LABEL or ":" in name for name in value):
+        raise ValueError(f"use dedup_scope for {SCOPE_LABEL}, and tags for tags")
+    return {name: text for name, text in value.items() if text or field != "sns"}
 
 
 def _credential(value: object) -> str | Variable:
@@ -58,6 +68,12 @@ def _credential(value: object) -> str | Variable:
         case {"env": str(name), **others} if not others and _VARIABLE_NAME.fullmatch(name):
             return Variable(name, os.environ.get(name, "").strip() or None)
     raise ValueError('expected a string, or the name of an environment variable, as in { env = "TOKEN" }')
+
+
+def _headers(value: object) -> Fields:
+    if not isinstance(value, dict):
+        raise ValueError('expected a table, such as { Authorization = { env = "TOKEN" } }')
+    return {header: _credential(text) for header, text in value.items()}
 
 
 def _parse_json(text: str) -> Any:
