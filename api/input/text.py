@@ -10,8 +10,10 @@ BYTE_ORDER_MARK = "\ufeff"
 _MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
 _WIDE_ENCODINGS = ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be")
 _SAMPLE_BYTES = 64 * 1024
-_ALPHABETIC = re.compile(r"[\t-\u06ff]+")
-"""Latin, Greek, Cyrillic, Hebrew or Arabic. Its high bytes in UTF-16 are control codes that no UTF-8 text has."""
+_ALPHABETIC = re.compile(r"(?![\u0100-\u02ff]+\Z)[\t-\u06ff]+")
+"""Latin, Greek, Cyrillic, Hebrew or Arabic. Its high bytes in UTF-16 are control codes that UTF-8 text does not have,
+except for 1 and 2 as field separators.
+"""
 _NARROW_LINE = re.compile(rb"[\r\n]*[\t -\xff]{2,}\r?\n")
 _COINCIDENCE_BYTES_MAX = 16
 """Among many Chinese lines in UTF-16, some begin with this many bytes that are also a line in UTF-8."""

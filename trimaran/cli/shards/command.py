@@ -131,7 +131,9 @@ def balance(
 
 @shards.command
 def apply(
-    file: Annotated[UserPath, Parameter(help="A file that --save-plan has written.")],
+    file: Annotated[
+        UserPath, Parameter(allow_leading_hyphen=True, help="A file from --save-plan; - for standard input.")
+    ],
     /,
     *,
     options: RunOptions = DEFAULT_OPTIONS,
@@ -144,6 +146,7 @@ def apply(
     ```
 
     Exit code 1: the plan is for another cluster, the shards have changed since, or a step is no longer possible.
+    A dry run checks only the first two.
     """
     client = Client(options.url)
     return run_plan(client, load_plan(client, file), options, nothing_to_do="the plan has no steps")
