@@ -3,7 +3,7 @@
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from trimaran.api.push.allow_list import AllowList, Refusal
@@ -98,6 +98,7 @@ def test_invalid_url_is_rejected(url):
 
 
 @given(st.text("ab1:/@[]%?#.-äß℀", max_size=14))
+@example("[]@")
 def test_accepted_url_can_be_used_and_shown(rest):
     """An exception for a stored URL would end the pusher for all targets."""
     try:
