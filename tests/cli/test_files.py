@@ -9,6 +9,7 @@ import pytest
 
 from tests.api.validated_requests import ask
 from tests.cli.test_input import bodies, node, queue, trimaran
+from trimaran.api.input.text import decode_text
 from trimaran.cli.messages import send
 from trimaran.cli.terminal import file_sender
 from trimaran.cli.terminal.client import Client
@@ -162,3 +163,7 @@ async def test_transaction_file_that_is_wrong_names_the_cause(node, trimaran, da
     assert code
     assert cause in error
     assert await bodies(node) == []
+
+
+def test_file_with_control_codes_as_field_separators_is_not_taken_for_utf_16():
+    assert decode_text(b"1\x012\x02") == "1\x012\x02"

@@ -92,8 +92,9 @@ def fields(recorded, struct):
 
 
 def test_ungated_field_is_built_alone_under_a_key_and_in_a_transaction(recorded):
+    others = [addition for addition, _ in gates.newer_requests(LEVEL)]
     fields(recorded, "Nack").pop()
-    built = [request for addition, request in gates.newer_requests(LEVEL) if addition.position == 6]
+    built = [request for addition, request in gates.newer_requests(LEVEL) if addition not in others]
     assert len(built) == 4
     assert all("=True" in repr(request) for request in built)
     with pytest.raises(AssertionError, match="is new, but level 7 admits"):

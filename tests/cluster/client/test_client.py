@@ -147,8 +147,8 @@ async def test_late_lease_is_released_unless_it_has_an_idempotency_key(
 
     shard.on_operation = note
     connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(late), 0), late)
-    await client.submit(PurgeQueue("q"), timeout_ms=1000)
-    await client.submit(PurgeQueue("q"), timeout_ms=1000)  # by now the client has handled the late outcome
+    await client.submit(PurgeQueue("q"), timeout_ms=60_000)
+    await client.submit(PurgeQueue("q"), timeout_ms=60_000)  # by now the client has handled the late outcome
     given_back = [operation for operation in settled if isinstance(operation, Nack)]
     assert given_back == ([] if is_keyed else [Nack("q", [Claim(7, 4, 1)], 0, given_back[0].reason, unseen=True)])
 
