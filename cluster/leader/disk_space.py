@@ -23,8 +23,9 @@ STORE_FULL = "store_full"
 """Refusal code: too few replicas have enough free space for more data."""
 
 SETTLE_S = 0.3
-"""How long a leader waits before it acts on its own lack of space, or on a peer's regained space. By then every replica
-has reported. Replicas hold the same data, so they often run out of space, and regain it, at the same time.
+"""How long a leader waits before it acts on its own lack of space, on a peer's regained space, or on a report that is
+missing since its election. By then every replica has reported. Replicas hold the same data, so they often run out of
+space, and regain it, at the same time.
 """
 
 HANDOVER_BACKOFF_S = 10.0
@@ -80,6 +81,9 @@ class ClusterDiskSpace:
         """Time at which each peer last changed between full and not full."""
         self.full_peers: frozenset[str] = frozenset()
         """The peers that have too little free space."""
+        self._expected: set[str] = set()
+        """The peers that have been connected since this replica was elected, and whose reports it therefore expects."""
+        self._elected_s = -inf
 
     @property
     def election_delay_s(self) -> float:
@@ -112,6 +116,11 @@ class ClusterDiskSpace:
         """Whether this replica has been short of space for long enough that all peers have reported theirs."""
         return not self.has_local_space and now_s - self._since_s >= SETTLE_S
 
+    def start_term(self, connected: Collection[str], now_s: float) -> None:
+        """Forget the reports from an earlier term as leader, and expect new ones from the `connected` peers."""
+        self._peers, self._recovered_s, self.full_peers = {}, {}, frozenset()
+        self._expected, self._elected_s = set(connected), now_s
+
     def update_peer(self, node: str, has_space: bool, now_s: float) -> None:
         """Record whether a peer has enough free space."""
         known = self._peers.get(node)
@@ -126,6 +135,7 @@ class ClusterDiskSpace:
         self._peers.pop(node, None)
         self._recovered_s.pop(node, None)
         self.full_peers -= {node}
+        self._expected.discard(node)
 
     def may_accept_data(self, voters: Collection[str], now_s: float) -> bool:
         """Whether this replica, as leader, may accept operations that add data."""
@@ -133,7 +143,10 @@ class ClusterDiskSpace:
             return True
         if self.is_confirmed_full(now_s):
             return False
-        spaces = [self.has_local_space, *(self._peers[name] for name in voters if name in self._peers)]
+        peers = self._peers
+        if now_s - self._elected_s < SETTLE_S:  # a full peer may merely have been the first to report
+            peers = dict.fromkeys(self._expected, True) | peers
+        spaces = [self.has_local_space, *(peers[name] for name in voters if name in peers)]
         # If no majority is connected, nothing commits anyway, and that must not be reported as a full disk.
         return 2 * len(spaces) <= len(voters) or 2 * sum(spaces) > len(voters)
 

@@ -370,6 +370,7 @@ class Replica:
             self.scrub.stop_leading()
             self._leadership = None
             if engine.is_leader:
+                self._disk_space.start_term(self._connected, self._monotonic())
                 self._leadership = Leadership(
                     engine,
                     self._store,

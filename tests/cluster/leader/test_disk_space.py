@@ -136,6 +136,38 @@ def test_full_leader_hands_over_to_a_replica_with_space() -> None:
     assert engine.handovers == {"no_room": 1}
 
 
+@pytest.mark.parametrize("was_full_in_an_earlier_term", [False, True])
+def test_new_leader_waits_for_every_report_before_it_refuses(was_full_in_an_earlier_term: bool) -> None:
+    cluster = serving()
+    target, (full, slow) = cluster.leader, followers(cluster)
+    if was_full_in_an_earlier_term:
+        cluster.fill(slow)
+        cluster.run(0.3)
+        cluster.replicas[target].engine.transfer(full)
+        cluster.run(0.3)
+        cluster.make_room(slow)
+    else:
+        target, full = full, target
+    cluster.fill(full)
+    cluster.run(0.2)
+    cluster.block(slow)
+    cluster.replicas[full].engine.transfer(target)
+    cluster.run(0.1)
+    assert cluster.leader == target
+    assert isinstance(send(cluster), Sent), "only the full follower has reported so far"
+    cluster.run(SETTLE_S)
+    assert send(cluster) == Refused(STORE_FULL, 0), "a follower that stays silent does not count"
+
+
+def test_new_leader_does_not_wait_for_the_report_of_a_disconnected_peer() -> None:
+    space = ClusterDiskSpace(100)
+    space.start_term({"b", "c"}, 0.0)
+    space.update_peer("b", False, 0.0)
+    assert space.may_accept_data(VOTERS, 0.0)
+    space.disconnected("c")
+    assert not space.may_accept_data(VOTERS, 0.0)
+
+
 def test_space_returning_everywhere_causes_no_handover() -> None:
     """The leader may learn of its peers' free space before it has measured its own."""
     cluster = serving()
