@@ -13,6 +13,10 @@ from trimaran.storage.settings import QueueSettings
 _TYPES = {field.name: field.type for field in msgspec.structs.fields(QueueSettings)}
 
 
+class NotAnIntegerError(ValueError):
+    """A setting needs a whole number, and has another value."""
+
+
 def parse_queue_setting(name: str, text: str) -> Any:
     """Return the JSON value that `text` means for the setting `name`. Raises `ValueError`.
 
@@ -35,7 +39,10 @@ def parse_queue_setting(name: str, text: str) -> Any:
         return {field: _with_unit(field, each) for field, each in value.items()}
     value = _with_unit(name, value)
     if kind is int and type(value) is not int:
-        return parse_count(value if isinstance(value, str) else text)
+        try:
+            return parse_count(value if isinstance(value, str) else text)
+        except ValueError as error:
+            raise NotAnIntegerError(str(error)) from None
     return value
 
 

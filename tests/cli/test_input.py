@@ -304,6 +304,7 @@ async def test_http_body_that_is_wrong_names_the_position_or_the_choices(node, b
 async def test_count_may_have_leading_zeros_but_no_ambiguous_separator(queue, trimaran):
     await trimaran("queues", "set", "q", "attempts_max=010", "messages_max=10_000")
     for text in ("10,000", "10.000", "true"):
-        assert "write only digits" in (await trimaran("queues", "set", "q", f"messages_max={text}"))[2]
+        code, _, err = await trimaran("queues", "set", "q", f"messages_max={text}")
+        assert (code, "write only digits" in err) == (1, True), "the exit code of 0.2.0"
     found = await settings(trimaran, "q")
     assert (found["attempts_max"], found["messages_max"]) == (10, 10_000)

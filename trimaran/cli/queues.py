@@ -7,7 +7,7 @@ from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
-from trimaran.api.input.queue_settings import parse_queue_setting
+from trimaran.api.input.queue_settings import NotAnIntegerError, parse_queue_setting
 from trimaran.api.responses import PurgedOut, QueueOut, QueuePutOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import (
@@ -242,6 +242,8 @@ def _setting(text: str) -> tuple[str, Any]:
         raise UsageError(f"--set {text!r} is not SETTING=VALUE")
     try:
         return name, parse_queue_setting(name, value)
+    except NotAnIntegerError as error:  # its released exit code is that of a value which a node refuses
+        raise CommandError(f"{printable(name)}: {error}") from None
     except ValueError as error:
         raise UsageError(f"{printable(name)}: {error}") from None
 
