@@ -39,7 +39,7 @@ _TIMES: Final = ("expires", "first_delivered", "last_delivered", "occurrence")
 _EVENTS = {
     "leased": "Received by {who}",
     "acked": "Acked by {who}",
-    "nacked": "Nacked by {who}",
+    "nacked": "Nacked{by}",
     "lease_ended": "The lease of {who} expired",
     "dead": "Dead-lettered",
     "moved": "Moved to {queue}",
@@ -204,6 +204,8 @@ def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None
                 continue  # the arrival event in the next queue describes the same move
             names = {
                 "who": event.get("consumer") or "an unnamed consumer",
+                # A nack that undoes the first attempt does not record its consumer, even one with a name.
+                "by": f" by {event['consumer']}" if event.get("consumer") else "",
                 "queue": event.get("queue") or "another queue",
             }
             reason = "" if what == "redriven" else event.get("reason", "")

@@ -76,7 +76,7 @@ async def test_traceback_appears_once_and_lists_show_its_exception(queue: str, s
         await fail(visitor, TRACEBACK, TRACEBACK, **settings)
         page = await visitor.get(f"/queues/{queue}/messages/1")
         assert (tracebacks(page), page.source.count("most recent call"), "img" in page.tags) == ([TRACEBACK], 1, False)
-        assert f"Nacked by an unnamed consumer: {EXCEPTION}" in page.text
+        assert f"Nacked: {EXCEPTION}" in page.text
         assert f"Properties {attempts} " in page.text
         for path in (f"/queues/{queue}", *(("/dead-letters", f"/dead-letters/{queue}") if settings else ())):
             page = await visitor.get(path)

@@ -70,6 +70,13 @@ async def test_push_form_that_is_refused_keeps_the_input_as_text(visitor, field)
     assert MARKUP in page.form(do="save").get(field, page.text)
 
 
+@pytest.mark.parametrize("timeout", ["0", "1d"])
+async def test_push_timeout_out_of_range_gives_the_limits_with_units(visitor, timeout):
+    page = await press(visitor, "save", url=visitor.endpoint.url, timeout_ms=timeout)
+    assert page.status == 400
+    assert re.search(r"ust be from \d+ ?[a-z]+ to \d+ ?[a-z]+", page.text)
+
+
 async def test_push_that_is_off_names_the_setting_instead_of_offering_a_form():
     async with visited() as visitor:
         page = await visitor.get(PUSH)
@@ -105,6 +112,14 @@ async def test_push_statuses_are_shown_on_the_message_page(visitor):
     receipt = await receive()
     await ask(visitor.node, "POST", f"/v1{JOBS}/ack", {"receipts": [receipt], "notes": {receipt: "HTTP 204"}})
     assert sorted(re.findall(r"HTTP (\d+)", (await visitor.get(f"{JOBS}/messages/1")).text)) == ["204", "429", "500"]
+
+
+async def test_push_that_is_throttled_at_once_is_not_attributed_to_another_consumer(visitor):
+    await ask(visitor.node, "POST", f"/v1{JOBS}/messages", {"body": "x"})
+    (message,) = (await ask(visitor.node, "POST", f"/v1{JOBS}/receive", {"consumer": "push"}))["messages"]
+    nack = {"receipts": [message["receipt"]], "reason": "HTTP 429", "failed": False}
+    await ask(visitor.node, "POST", f"/v1{JOBS}/nack", nack)
+    assert "Nacked: HTTP 429" in (await visitor.get(f"{JOBS}/messages/1")).text
 
 
 async def test_push_queue_of_an_sns_subscription_offers_only_what_works(visitor):
