@@ -376,6 +376,12 @@ def test_saved_plan_is_refused_if_it_is_outdated_foreign_or_malformed(node, save
     assert (found, cause in err, node.sent(START)) == (code, True, [])
 
 
+def test_saved_plan_can_come_from_standard_input(node, saved, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(saved.read_bytes())))
+    assert node.run("shards apply - --yes")[0] == 0
+    assert node.sent(START) == [{"version": 5, "tasks": [SPLIT, MOVE], "drained": ["n4"]}]
+
+
 def test_saved_plan_needs_a_writable_file(node, saved):
     code, _, err = node.run(f"cluster drain n4 --save-plan {saved.parent}")
     assert (code, "cannot be written" in err, node.sent(START)) == (2, True, [])

@@ -3,8 +3,12 @@
 import pytest
 from standardwebhooks import Webhook
 
+from trimaran.api.access.sealing import SealFile, make
+from trimaran.api.push.endpoints import Endpoint, seal_endpoint
 from trimaran.api.push.webhooks import new_secret
 from trimaran.cli.definitions.push import exported_target
+from trimaran.storage.operations.push.commands import PutPushTarget
+from trimaran.storage.records.push import PushSettings
 
 FILE = """[queues.mails.push]
 url = { env = "HOOK_URL" }
@@ -42,6 +46,21 @@ async def test_push_credentials_come_from_the_environment_and_rotate(operator, m
     await operator.apply(FILE.partition("headers")[0])
     assert "authorization" not in (await trial(operator))[1]
     assert "concurrency" not in await operator.export()
+
+
+async def test_push_target_is_restored_from_the_file_after_the_seal_key_was_lost(operator, monkeypatch, tmp_path):
+    await operator.apply("[queues.mails]")
+    make(lost := tmp_path / "seal.key")
+    sealed = seal_endpoint(SealFile(lost), "mails", Endpoint(operator.endpoint.url, secret := new_secret()))
+    await operator.node.client.submit(PutPushTarget("mails", PushSettings(sealed), 0), timeout_ms=1000)
+    assert 'url = { env = "PUSH_MAILS_URL" }' in await operator.export()
+    monkeypatch.setenv("HOOK_URL", operator.endpoint.url)
+    monkeypatch.setenv("HOOK_TOKEN", "token")
+    assert "has lost its seal key, needs HOOK_SECRET" in await operator.apply(FILE, code=2)
+    monkeypatch.setenv("HOOK_SECRET", secret)
+    await operator.apply(FILE)
+    assert Webhook(secret).verify(*await trial(operator))
+    assert await operator.diff(FILE) == "No changes.\n"
 
 
 @pytest.mark.parametrize(
