@@ -15,6 +15,7 @@ import pytest
 from tests.cli.test_local import first_port
 from tests.processes.nodes import Cluster, eventually
 from tests.storage.harness import quick_directory
+from trimaran.cli import main
 from trimaran.cli.loadgen import failover
 from trimaran.cli.loadgen.failover import Failover, Findings
 from trimaran.cli.local_cluster import local_cluster, wait_until_ready
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.processes
 
 KINDS = {"send", "send with a key", "receive", "ack", "receive that waits", "read"}
 
-Run = Callable[[list[str | None], bool], Awaitable[Findings]]
+Run = Callable[..., Awaitable[Findings]]
 
 
 @pytest.fixture
@@ -42,8 +43,8 @@ async def run(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Run]:
                 await node.start()
             assert await wait_until_ready(nodes, asyncio.Event())
 
-            async def run(victims: list[str | None], planned: bool) -> Findings:
-                return await Failover(nodes, planned=planned, workers=12, body_bytes=256).run(victims)
+            async def run(victims: list[str | None], planned: bool, vanish: bool = False) -> Findings:
+                return await Failover(nodes, planned=planned, vanish=vanish, workers=12, body_bytes=256).run(victims)
 
             yield run
         finally:
@@ -63,6 +64,19 @@ async def test_failover_after_leader_kill_fails_no_request(run: Run) -> None:
     found = await run([None, None], False)
     check(found)
     assert all("the winner is elected" in each.timeline for each in found.rounds), "it was the leader who died"
+
+
+@pytest.mark.extended
+async def test_failover_after_leader_vanishes_fails_no_request(run: Run) -> None:
+    found = await run([None], False, vanish=True)
+    check(found)
+    steps = found.rounds[0].timeline
+    assert steps["the winner asks for pre-votes"] > 1000, "only the election timeout of 2 s has revealed the loss"
+
+
+def test_failover_benchmark_refuses_two_ways_to_lose_a_leader(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main.run(["bench", "failover", "--planned", "--vanish", "--http-port", "0"]) == 2
+    assert "give only one" in capsys.readouterr().err
 
 
 async def test_rolling_restart_under_load_fails_no_request(run: Run) -> None:

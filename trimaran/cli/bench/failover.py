@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -11,13 +13,22 @@ import msgspec
 from cyclopts import Parameter, validators
 
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Findings
-from trimaran.cli.local_cluster import local_cluster, taken_port, wait_until_ready
+from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, Json, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.output import (
+    CommandError,
+    Exit,
+    Json,
+    UsageError,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+)
 
 NODES = 3
-TARGETS_MS = {False: "p50 200, p95 300", True: "50"}
-"""Target times until writes are acknowledged again, keyed by whether the stop was planned."""
+TARGETS_MS = {"SIGKILL": "p50 200, p95 300", "SIGTERM": "50", "SIGSTOP": "p95 500"}
+"""Target times until writes are acknowledged again, by the signal that the leader gets."""
 
 
 def failover(
@@ -26,6 +37,7 @@ def failover(
         int, Parameter(alias="-n", validator=validators.Number(gte=1, lte=10_000), help="Number of failovers.")
     ] = 50,
     planned: Annotated[bool, Parameter(help="Stop each leader with SIGTERM instead of killing it.")] = False,
+    vanish: Annotated[bool, Parameter(help="Freeze each leader, so that it closes no connection.")] = False,
     workers: Annotated[
         int, Parameter(alias="-c", validator=validators.Number(gte=6, lte=1000), help="Concurrent requests.")
     ] = 18,
@@ -51,16 +63,19 @@ def failover(
 
     Exit code 1: a request failed, or a message was lost or duplicated.
     """
+    if planned and vanish:
+        raise UsageError("--planned and --vanish are different ways to lose a leader: give only one")
     if not 1 <= http_port <= 65_000:
         raise CommandError(f"--http-port {http_port}: choose from 1 to 65000")
     if (port := taken_port(NODES, http_port)) is not None:
         raise CommandError(f"port {port} is in use: choose others with --http-port")
+    benchmark = partial(Failover, planned=planned, vanish=vanish, workers=workers, body_bytes=body_bytes)
     try:
         if data is not None:
-            found = _run(data, http_port, rounds, planned, workers, body_bytes)
+            found = _run(data, http_port, rounds, benchmark)
         else:
             with tempfile.TemporaryDirectory(prefix="trimaran-") as directory:
-                found = _run(Path(directory), http_port, rounds, planned, workers, body_bytes)
+                found = _run(Path(directory), http_port, rounds, benchmark)
     except FailoverError as error:
         raise CommandError(str(error)) from error
     if json:
@@ -71,7 +86,7 @@ def failover(
     return Exit.DONE if found.is_clean else Exit.FAILED
 
 
-def _run(data: Path, http_port: int, rounds: int, planned: bool, workers: int, body_bytes: int) -> Findings:
+def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[LocalNode]], Failover]) -> Findings:
     import uvloop
 
     async def work() -> Findings:
@@ -81,8 +96,7 @@ def _run(data: Path, http_port: int, rounds: int, planned: bool, workers: int, b
                 await node.start()
             if not await wait_until_ready(nodes, asyncio.Event()):
                 raise FailoverError("the cluster did not start")
-            run = Failover(nodes, planned=planned, workers=workers, body_bytes=body_bytes)
-            return await run.run([None] * rounds, print_stderr)
+            return await benchmark(nodes).run([None] * rounds, print_stderr)
         finally:
             await asyncio.gather(*(node.kill() for node in nodes))
 
@@ -92,8 +106,8 @@ def _run(data: Path, http_port: int, rounds: int, planned: bool, workers: int, b
 
 def show(found: Findings) -> None:
     """Print the results as tables."""
-    signal = "SIGTERM to" if found.planned else "SIGKILL of"
-    print_line(f"{len(found.rounds)} rounds: {signal} the leader of three nodes on this machine, under load")
+    signal = "SIGTERM" if found.planned else "SIGSTOP" if found.vanish else "SIGKILL"
+    print_line(f"{len(found.rounds)} rounds: {signal} to the leader of three nodes on this machine, under load")
     what = {
         "first_ms": "until a write sent after the signal is acknowledged",
         "every_ms": "until each surviving gateway has acknowledged one",
@@ -103,7 +117,7 @@ def show(found: Findings) -> None:
     columns = ("", "p50 ms", "p95 ms", "max ms")
     spreads = ((words, found.spread(name)) for name, words in what.items())
     print_table(columns, [(words, s.p50_ms, s.p95_ms, s.max_ms) for words, s in spreads], numbers=columns[1:])
-    print_line(f"target: {TARGETS_MS[found.planned]} ms. Time since the signal, from the nodes' logs:")
+    print_line(f"target: {TARGETS_MS[signal]} ms. Time since the signal, from the nodes' logs:")
     rows = [(step, s.p50_ms, s.p95_ms, s.max_ms) for step, s in found.timeline().items()]
     print_table(columns, rows, numbers=columns[1:])
     print_line(

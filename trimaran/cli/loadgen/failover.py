@@ -6,6 +6,9 @@ fail. At the end the queue is drained and compared with the acknowledged sends.
 
 In a planned stop the leader has its own clients too. They leave when it closes their connection, and none of their
 requests may fail either.
+
+A leader that *vanishes* is frozen until writes have resumed, and killed only then. Like a machine that loses power, it
+closes no connection. Unlike such a machine, its kernel still acknowledges TCP segments, which the nodes do not observe.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from trimaran.cli.loadgen.failover_load import EMPTY, QUEUE, Ledger, Load
 from trimaran.cli.loadgen.load import quantiles
 from trimaran.cli.local_cluster import LocalNode
 from trimaran.cluster.election_log import ELECTION_STEPS
+from trimaran.cluster.raft.tuning import Tuning
 
 SETTLE_S = 1.0
 """Time under load before each kill. A restarted node does not vote during its first 0.6 s (`cluster.raft.engine`)."""
@@ -84,6 +88,7 @@ class Findings(msgspec.Struct, frozen=True):
     sent: int
     lost: int
     doubled: int
+    vanish: bool = False
 
     @property
     def is_clean(self) -> bool:
@@ -104,9 +109,12 @@ class Findings(msgspec.Struct, frozen=True):
 class Failover:
     """A failover benchmark on a cluster that is already running."""
 
-    def __init__(self, nodes: list[LocalNode], *, planned: bool, workers: int, body_bytes: int) -> None:
+    def __init__(
+        self, nodes: list[LocalNode], *, planned: bool, workers: int, body_bytes: int, vanish: bool = False
+    ) -> None:
         self._nodes = {node.name: node for node in nodes}
         self._planned, self._workers, self._body_bytes = planned, workers, body_bytes
+        self._vanish = vanish
         self._ledger = Ledger()
 
     async def run(self, victims: Sequence[str | None], progress: Progress = lambda text: None) -> Findings:
@@ -118,18 +126,21 @@ class Failover:
                 raise FailoverError(f"a queue could not be created: {response.content.decode(errors='replace')}")
         first.close()
         measured = []
+        verb = "stopped" if self._planned else "frozen" if self._vanish else "killed"
         for number, victim in enumerate(victims, 1):
             last = await self._round(victim or await self._leader())
             measured.append(last)
             progress(
-                f"{number} of {len(victims)}: {last.victim} {'stopped' if self._planned else 'killed'}, "
+                f"{number} of {len(victims)}: {last.victim} {verb}, "
                 f"acknowledged again after {last.first_ms:.0f} ms, longest gap {last.gap_ms:.0f} ms"
             )
         await self._drain()
         ledger = self._ledger
         lost = len(ledger.accepted - ledger.received.keys())
         requests, failures = dict(ledger.requests), dict(ledger.failures)
-        return Findings(self._planned, measured, requests, failures, len(ledger.accepted), lost, ledger.doubled)
+        return Findings(
+            self._planned, measured, requests, failures, len(ledger.accepted), lost, ledger.doubled, self._vanish
+        )
 
     async def _round(self, victim: str) -> Round:
         doomed = self._nodes[victim]
@@ -141,7 +152,8 @@ class Failover:
             self._ledger, [doomed.url], self._workers // 2 if self._planned else 0, self._body_bytes, leaves=True
         )
         fresh = [await Connection.open(url) for url in urls]
-        await asyncio.sleep(SETTLE_S)
+        loaded_s = time.perf_counter()
+        await asyncio.sleep(SETTLE_S + (Tuning().election_max_s if self._vanish else 0))  # for `usual_gap_ms`
         logs = {node.name: node.log.stat().st_size for node in self._nodes.values()}
 
         at_s, began_s = time.time(), time.perf_counter()
@@ -149,8 +161,10 @@ class Failover:
         if self._planned:
             doomed.process.terminate()
         else:
-            os.killpg(doomed.process.pid, signal.SIGKILL)
+            os.killpg(doomed.process.pid, signal.SIGSTOP if self._vanish else signal.SIGKILL)
         answered_s = await asyncio.gather(*(self._probe(connection) for connection in fresh))
+        if self._vanish:
+            await doomed.kill()
         code = await doomed.process.wait()
         if self._planned and code != 0:
             raise FailoverError(f"{victim} exited with code {code} after SIGTERM; see {doomed.log}")
@@ -164,7 +178,7 @@ class Failover:
             first_ms,
             every_ms,
             longest_gap_ms(acknowledged_s, began_s, ended_s),
-            longest_gap_ms(acknowledged_s, began_s - (ended_s - began_s), began_s),
+            longest_gap_ms(acknowledged_s, max(loaded_s, began_s - (ended_s - began_s)), began_s),
             timeline(self._nodes.values(), logs, victim, at_s) | {"a fresh write is acknowledged": first_ms},
         )
         await doomed.start()
