@@ -312,6 +312,12 @@ class Lifecycle:
             self._on_bad_checksum(error)
         except DamageError as error:
             self._on_damage(error)
+        except AssertionError as error:
+            # A damaged state can hide records. An exit would also stop the node's other replicas.
+            if self._record is None or self._record.entries or self._is_alone or isinstance(self.replica, RepairStub):
+                raise
+            _log.warning("the damaged state is unusable until it is repaired", cause=str(error))
+            self._on_damage(DamageError(self._record.cause))
         return TickResult.RESTARTED
 
     def _read_inbox(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,6 +12,7 @@ from tests.cluster.replica.damage import check_nothing_is_lost, damages, filled,
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.disk import CRASH_MARKER
+from trimaran.storage.base.protocols import DamageError
 
 
 def with_unread_records(cluster):
@@ -64,6 +66,32 @@ def test_damaged_state_is_replaced_before_a_replica_runs(cluster, tmp_path, old,
     cluster.run_until(lambda: is_healthy(cluster))
     assert not list(tmp_path.rglob(CRASH_MARKER))
     check_nothing_is_lost(cluster)
+
+
+def hide_a_record(cluster, name, monkeypatch):
+    """Make the replica's ticks fail as they do when a damaged key misleads a search."""
+    monkeypatch.setattr(cluster.replicas[name], "tick", Mock(side_effect=AssertionError("marked but missing")))
+
+
+def test_failed_assertion_on_a_state_that_awaits_repair_is_no_crash(cluster, monkeypatch):
+    lifecycle = cluster.lifecycles[name := follower(cluster)]
+    cluster.block(name)
+    lifecycle.report_damage(DamageError("a record does not match its checksum"))
+    cluster.run(0.1)
+    assert isinstance(lifecycle.replica, Replica)
+    hide_a_record(cluster, name, monkeypatch)
+    cluster.run(0.1)
+    assert isinstance(lifecycle.replica, RepairStub)
+    cluster.heal()
+    cluster.run_until(lambda: is_healthy(cluster))
+    assert damages(cluster)[name] == (1, 1)
+    check_nothing_is_lost(cluster)
+
+
+def test_failed_assertion_without_known_damage_is_a_crash(cluster, monkeypatch):
+    hide_a_record(cluster, follower(cluster), monkeypatch)
+    with pytest.raises(AssertionError, match="marked but missing"):
+        cluster.run(0.1)
 
 
 @pytest.mark.parametrize("names", ["a", "abc"])
