@@ -54,6 +54,9 @@ from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Outcome, OutcomeT, Query, is_query
 from trimaran.storage.operations.refusals import Refused
 
+ELECTION_WAIT_S = 3.0
+"""How long a scrub waits for a shard's leader. The other shards' results are reported only afterwards."""
+
 Observer = Callable[[str, Report], None]
 
 
@@ -88,6 +91,7 @@ class ControlClient:
         self._request_number = 0
         self._responses: dict[int, asyncio.Future[ControlResponse]] = {}
         self._changes: dict[int, _PendingChange] = {}
+        self._leader_reported = asyncio.Event()
         self._no_majority = NO_MAJORITY
         self.links = self._links_type(
             node,
@@ -109,6 +113,7 @@ class ControlClient:
 
     def _on_leader(self, leader: Leader) -> None:
         """Resend unanswered membership changes to a new leader. Called after every report while a leader is known."""
+        self._leader_reported.set()
         for change in self._changes.values():
             self._send_change(change, leader)
 
@@ -235,8 +240,13 @@ class ControlClient:
 
     async def scrub(self, *, timeout_ms: int) -> int:
         """Ask the leader for a scrub pass. Return a cluster time that precedes its start. Raises `ClusterError`."""
-        if self.links.leader is None:
-            raise ClusterError("not_done", "no leader is known")
+        try:
+            async with asyncio.timeout(min(ELECTION_WAIT_S, timeout_ms / 1000)):
+                while self.links.leader is None:
+                    self._leader_reported.clear()
+                    await self._leader_reported.wait()
+        except TimeoutError:
+            raise ClusterError("not_done", "no leader is known") from None
         response = await self._request(ScrubRequest, timeout_ms, self.links.leader.connection)
         assert isinstance(response, ScrubResponse)
         if response.trouble is not None:

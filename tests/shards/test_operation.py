@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -237,6 +238,13 @@ async def test_digests_cover_the_nodes_own_replicas(sharded: Sharded) -> None:
     router.stop("n1.2.2")
     found = await ask(node, "GET", "/v1/cluster/digest")
     assert [[each["shard"] for each in found[field]] for field in ("shards", "failures")] == [[0, 1], [2]]
+
+
+async def test_scrub_waits_for_an_election(sharded: Sharded) -> None:
+    _, router = sharded
+    router.lose_majority(2, "n1.2.2")
+    asyncio.get_running_loop().call_soon(router.report_all, 2)
+    assert await router.client_of(2).scrub(timeout_ms=60_000) == 1002
 
 
 async def test_scrub_starts_in_every_shard_that_has_a_leader(sharded: Sharded) -> None:
