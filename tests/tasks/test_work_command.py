@@ -115,11 +115,23 @@ async def test_crash_costs_only_the_culprit_its_attempts(work):
 
 @extended
 async def test_crash_releases_prefetched_jobs_without_counting_an_attempt(work):
-    work.unblock("crash")
     jobs = await asyncio.gather(*(unruly.quick.aenqueue() for _ in range(200)))
-    culprit = await unruly.crashes.aenqueue("crash")
+    culprit = await unruly.lists_the_journal_and_crashes.aenqueue("crash")
     jobs += await asyncio.gather(*(unruly.quick.aenqueue() for _ in range(30)))
     work.start("--concurrency", "1", "--lease", "10m", WORK_ATTEMPTS="2")
+    await work.has("crashes", 1)
+    # A job that is still in transit at the crash waits for its lease, as the manual says.
+    await (queue := work.client.queue("tasks")).pause()
+
+    async def have_arrived():
+        listed = (await work.client.request("GET", f"{queue.path}/messages?limit=100"))["messages"]
+        leased = {each["message_id"] for each in listed if each["state"] == "leased"}
+        return leased <= {job for job, _, _ in work.runs("held")}
+
+    await eventually(have_arrived, "all leased jobs have reached the worker", TIMEOUT_S)
+    work.unblock("crash")
+    await work.has("crashes", 2)
+    await queue.resume()
     with pytest.raises(TaskFailed):
         await result(culprit)
     for job in jobs:

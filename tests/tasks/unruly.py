@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import gc
 import logging
 import multiprocessing
 import os
@@ -17,6 +18,7 @@ from contextvars import ContextVar
 from pathlib import Path
 
 from trimaran.tasks import App, current_task
+from trimaran.tasks.runtime.journal import Journal
 
 POLL_S = 0.02
 ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
@@ -114,6 +116,20 @@ async def raises(name: str) -> None:
 def crashes(name: str) -> None:
     begin("crashes")
     wait_for(name)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@app.task
+def lists_the_journal_and_crashes(name: str) -> None:
+    """Record each job that has reached this process, until the file `name` exists."""
+    begin("crashes")
+    gc.unfreeze()
+    journals, seen = [each for each in gc.get_objects() if type(each) is Journal], set()
+    while not path(name).exists():
+        for job in {entry.id for journal in journals for entry in journal.entries()} - seen:
+            seen.add(job)
+            record("held", job)
+        threading.Event().wait(POLL_S)
     os.kill(os.getpid(), signal.SIGKILL)
 
 
