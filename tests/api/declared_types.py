@@ -10,8 +10,11 @@ from trimaran.cli.terminal.client import Client
 
 def mismatch(method, path, returns):
     """Describe a request whose route never responds with the type `returns`, or return None."""
-    route = next((each for each in ROUTES if (each.method, each.path) == (method, template(path, ROUTES))), None)
-    if route is None or returns in (object, dict):
+    if returns in (object, dict):
+        return None
+    wanted = method, template(path, ROUTES)
+    route = next((each for each in ROUTES if (each.method, each.path) == wanted), None)
+    if route is None:
         return None
     names = {kind.__name__ for kind in route.responses.values() if kind}
     return None if returns.__name__ in names else f"{method} {path} returns {names}, not {returns.__name__}"
