@@ -50,9 +50,11 @@ async def manage_and_monitor(life: Life) -> None:
 
 @procedure()
 async def apply_definitions(life: Life) -> None:
-    """Apply an export of the busy cluster, and then add and prune a queue in a scope of its own."""
+    """Apply an export of the cluster, and then add and prune a queue in a scope of its own."""
     site, name = life.site, f"defined{life.rng.getrandbits(32)}"
-    if (output := await site.run(EXPORT)).count("No changes.") != 2:
+    async with life.traffic.paused():  # the webhook application changes its queue's settings
+        output = await site.run(EXPORT)
+    if output.count("No changes.") != 2:
         raise Violation(f"the cluster differs from its own export: {output}")
     await site.run(f"echo '[queues.{name}]' | trimaran apply -\ntrimaran send {name} ''")
     await site.run(f"echo 'scope = \"{name}\"' > queues.toml")
