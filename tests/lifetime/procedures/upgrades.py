@@ -54,5 +54,6 @@ async def upgrade_with_outage(life: Life) -> None:
                 machine.configure(plain_http=True)
         await site.start(*site.members)
     await life.traffic.progress()  # the operator watches the cluster before finishing
+    await site.ready(*site.members)  # a node may still be replacing its migrated state
     await site.run(FINISH)
     site.is_upgraded = True
