@@ -111,7 +111,7 @@ class MemoryCluster:
         for name in names:
             self.replicas[name]._disk_space.reserve_bytes = 1 << 62
 
-    def make_room(self, *names: str) -> None:
+    def free_space(self, *names: str) -> None:
         """Undo `fill`."""
         for name in names:
             self.replicas[name]._disk_space.reserve_bytes = 0

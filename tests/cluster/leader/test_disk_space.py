@@ -145,7 +145,7 @@ def test_new_leader_waits_for_every_report_before_it_refuses(was_full_in_an_earl
         cluster.run(0.3)
         cluster.replicas[target].engine.transfer(full)
         cluster.run(0.3)
-        cluster.make_room(slow)
+        cluster.free_space(slow)
     else:
         target, full = full, target
     cluster.fill(full)
@@ -176,9 +176,9 @@ def test_space_returning_everywhere_causes_no_handover() -> None:
         cluster.fill(*cluster.names)
         cluster.run(1.0)
         assert isinstance(send(cluster), Refused)
-        cluster.make_room(*followers(cluster))
+        cluster.free_space(*followers(cluster))
         cluster.run(STEP_S)
-        cluster.make_room(leader)
+        cluster.free_space(leader)
         cluster.run(0.73)
         assert isinstance(send(cluster), Sent)
     assert cluster.leader == leader
@@ -220,7 +220,7 @@ def test_leadership_does_not_flap_between_disks_that_fill_in_turn() -> None:
     cluster.run(0.5)
     second = cluster.leader
     assert second != first
-    cluster.make_room(first)
+    cluster.free_space(first)
     cluster.fill(second)
     cluster.run(HANDOVER_BACKOFF_S - 1.0)
     assert cluster.leader == second, "it was handed over to a moment ago"

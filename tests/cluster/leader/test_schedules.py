@@ -184,7 +184,7 @@ def test_full_disk_skips_the_occurrence_and_reports_it() -> None:
     cluster.fill(*cluster.names)
     cluster.run(2.0)
     assert standing(cluster).error == "store_full"
-    cluster.make_room(*cluster.names)
+    cluster.free_space(*cluster.names)
     cluster.run(3.0)
     assert len(sent(cluster)) > len(before)
     assert standing(cluster).error == ""
