@@ -242,7 +242,7 @@ def _setting(text: str) -> tuple[str, Any]:
         raise UsageError(f"--set {text!r} is not SETTING=VALUE")
     try:
         return name, parse_queue_setting(name, value)
-    except NotAnIntegerError as error:  # its released exit code is that of a value which a node refuses
+    except NotAnIntegerError as error:  # exit code 1 instead of 2, for compatibility with 0.2.0
         raise CommandError(f"{printable(name)}: {error}") from None
     except ValueError as error:
         raise UsageError(f"{printable(name)}: {error}") from None

@@ -153,7 +153,8 @@ class Failover:
         )
         fresh = [await Connection.open(url) for url in urls]
         loaded_s = time.perf_counter()
-        await asyncio.sleep(SETTLE_S + (Tuning().election_max_s if self._vanish else 0))  # for `usual_gap_ms`
+        # `usual_gap_ms` needs as much time under load before the signal as the failover takes after it.
+        await asyncio.sleep(SETTLE_S + (Tuning().election_max_s if self._vanish else 0))
         logs = {node.name: node.log.stat().st_size for node in self._nodes.values()}
 
         at_s, began_s = time.time(), time.perf_counter()
