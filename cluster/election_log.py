@@ -15,6 +15,8 @@ from trimaran.cluster.raft.handover import Cause
 
 ELECTION_STEPS = {"asked": "requesting pre-votes", "campaigned": "requesting votes", "won": "won the election"}
 """The log event for each step of an election. `trimaran bench failover` parses these to time a failover."""
+LEADER_UNREACHABLE = "the leader's machine is unreachable"
+"""The log event for a finding of `cluster.network.leader_probe`."""
 
 HANDOVERS: dict[Cause, str] = {
     "stop": "this node is stopping",

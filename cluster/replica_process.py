@@ -13,11 +13,12 @@ import msgspec
 import structlog
 
 from trimaran.cluster.audit import AuditLog
-from trimaran.cluster.election_log import ElectionLog
+from trimaran.cluster.election_log import LEADER_UNREACHABLE, ElectionLog
 from trimaran.cluster.gateways import Gateways, send_change, send_outcomes
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import ProcessMeter, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.connection import Connection
+from trimaran.cluster.network.leader_probe import LeaderProbe
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.sockets import ShardListener, split_address
 from trimaran.cluster.network.tls import Tls
@@ -25,7 +26,7 @@ from trimaran.cluster.network.wire import HELLO, PING, RAFT, REFUSED, REMOVED, H
 from trimaran.cluster.presence import Presence
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.membership import Membership, configured
-from trimaran.cluster.raft.messages import Message, decode_message
+from trimaran.cluster.raft.messages import AppendEntries, Message, decode_message
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.handshake import Handshake
@@ -111,6 +112,7 @@ class ReplicaProcess:
             locate=assignment.locate,
             silence_s=self._tuning.election_min_s - self._tuning.heartbeat_s,
         )
+        self._leader_probe = LeaderProbe(self._tuning, self._peers.connections, self._leader_unreachable)
         self._followed: tuple[Replica | RepairStub, int] | None = None
         self._gateways = Gateways(
             self._name,
@@ -363,6 +365,8 @@ class ReplicaProcess:
         It may also postpone the next tick. The timer is then left as it is, which costs at most one tick per
         `REPORT_S`.
         """
+        if type(message) is AppendEntries:
+            self._leader_probe.heard(node)
         if not self._replica.receive_now(node, message):
             self._lifecycle.deliver(node, message)
             self._work_soon()
@@ -423,6 +427,13 @@ class ReplicaProcess:
     def _disconnected(self, name: str) -> None:
         self._replica.disconnected(name)
         self._tick_soon()
+
+    def _leader_unreachable(self, name: str) -> None:
+        replica = self._replica
+        if not isinstance(replica, RepairStub) and replica.engine.leader == name:
+            _log.warning(LEADER_UNREACHABLE, peer=name)
+            replica.engine.expire_leader()
+            self._tick_soon()
 
     def _measure(self) -> ShardMetrics:
         """Return the metrics of this process."""

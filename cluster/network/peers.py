@@ -151,6 +151,11 @@ class Peers:
         """Return whether `node` is connected and has sent something recently."""
         return node in self._dialled and time.monotonic() - self._heard_s.get(node, -inf) < self._silence_s
 
+    def connections(self, node: str) -> tuple[Connection, Connection] | None:
+        """Return the inbound and the outbound connection of `node`, if both are open."""
+        inbound, outbound = self._inbound.get(node), self._dialled.get(node)
+        return None if inbound is None or outbound is None else (inbound, outbound)
+
     def reached(self) -> list[str]:
         """Return the names of all reachable replicas."""
         return [name for name in self._dialled if self.reachable(name)]

@@ -2,7 +2,8 @@
 
 A campaign starts with a pre-vote, a non-binding poll of the voters (Ongaro's thesis, section 9.6). A replica starts a
 new term only after a majority has granted its pre-vote, so one that was partitioned away cannot disrupt a healthy
-leader. A follower whose connection to the leader breaks starts a pre-vote without waiting for the election timeout.
+leader. A follower starts a pre-vote without waiting for the election timeout if its connection to the leader breaks, or
+if the leader's machine is unreachable (`cluster.network.leader_probe`).
 """
 
 from __future__ import annotations
@@ -86,8 +87,16 @@ class Elections:
 
     def on_leader_disconnected(self) -> None:
         """Forget the leader, and start an election after a short random delay."""
+        self._core.leader = None
+        self._campaign_soon()
+
+    def expire_leader(self) -> None:
+        """Act as if the leader had been silent for an election timeout. Its next message undoes this."""
+        self._leader_contact_s -= self._tuning.election_max_s
+        self._campaign_soon()
+
+    def _campaign_soon(self) -> None:
         core = self._core
-        core.leader = None
         core.election_deadline_s = min(core.election_deadline_s, self._monotonic() + self._timeouts.jitter_s())
         self._backoff_until_s = 0.0
 
@@ -113,7 +122,7 @@ class Elections:
 
     def should_campaign(self) -> bool:
         """Return whether to start a term now. Runs a pre-vote first, unless the leader is handing over."""
-        core, journal = self._core, self._journal
+        core = self._core
         now_s, forced = self._monotonic(), core.is_handover_target
         if now_s - self._leader_contact_s > FORGET_LEADER_TIMEOUTS * self._tuning.election_max_s:
             core.leader = None
@@ -133,10 +142,13 @@ class Elections:
             self._pre_votes = set()
             self._back_off(now_s)
             self.steps["asked"] += 1
-            request = PreVote(core.current_term + 1, journal.last_index, journal.last_term, self._round)
             for name in sorted(self._connected & core.voters):
-                self._host.send(name, request)
+                self._request_pre_vote(name)
         return False
+
+    def _request_pre_vote(self, voter: str) -> None:
+        journal = self._journal
+        self._host.send(voter, PreVote(self._core.current_term + 1, journal.last_index, journal.last_term, self._round))
 
     def on_pre_vote_response(self, voter: str, message: PreVoteResponse) -> None:
         """Count a granted pre-vote, or adopt the voter's higher term."""
@@ -170,17 +182,21 @@ class Elections:
         now_s, term = self._monotonic(), self._core.current_term
         theirs = (message.last_term, message.last_index)
         ours = (self._journal.last_term, self._journal.last_index)
+        # Two replicas that poll each other at the same time would both succeed and split the vote: break the tie.
+        has_priority = self._pre_votes is not None and (*ours, self._name) > (*theirs, candidate)
         granted = (
             message.term > term
             and (theirs > ours if now_s < self._torn_until_s else theirs >= ours)
             and self._accepts_election(now_s)
-            # Two replicas that poll each other at the same time would both succeed and split the vote: break the tie.
-            and (self._pre_votes is None or (*theirs, candidate) > (*ours, self._name))
+            and not has_priority
         )
         if granted:
             self._pre_votes = None
             self._back_off(now_s)
         self._host.send(candidate, PreVoteResponse(term, message.round, granted))
+        if has_priority and candidate in self._core.voters:
+            # The candidate may have refused this round because it had not noticed the loss of the leader yet.
+            self._request_pre_vote(candidate)
 
     def on_request_vote(self, candidate: str, message: RequestVote) -> None:
         """Pass a vote request to PySyncObj, unless this replica may not vote or the request would disrupt a leader."""

@@ -208,6 +208,10 @@ class Engine:
         """Return whether `message` only extends the log from the current leader. It then needs no `tick`."""
         return type(message) is AppendEntries and self._follower.continues_log(node, message)
 
+    def expire_leader(self) -> None:
+        """End the election timeout early, because the leader is unreachable. This needs no transaction."""
+        self._elections.expire_leader()
+
     def mark_removed(self) -> None:
         """Never campaign again, because a member has reported that this replica was removed."""
         self._enrollment.mark_removed()

@@ -17,12 +17,13 @@ from tests.processes.nodes import Cluster, eventually
 from tests.storage.harness import quick_directory
 from trimaran.cli import main
 from trimaran.cli.loadgen import failover
-from trimaran.cli.loadgen.failover import Failover, Findings
+from trimaran.cli.loadgen.failover import Failover, FailoverError, Fault, Findings
 from trimaran.cli.local_cluster import local_cluster, wait_until_ready
 
 pytestmark = pytest.mark.processes
 
 KINDS = {"send", "send with a key", "receive", "ack", "receive that waits", "read"}
+UNREACHABLE = "a node finds its machine unreachable"
 
 Run = Callable[..., Awaitable[Findings]]
 
@@ -43,8 +44,8 @@ async def run(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Run]:
                 await node.start()
             assert await wait_until_ready(nodes, asyncio.Event())
 
-            async def run(victims: list[str | None], planned: bool, vanish: bool = False) -> Findings:
-                return await Failover(nodes, planned=planned, vanish=vanish, workers=12, body_bytes=256).run(victims)
+            async def run(victims: list[str | None], planned: bool, fault: Fault = "killed") -> Findings:
+                return await Failover(nodes, planned=planned, fault=fault, workers=12, body_bytes=256).run(victims)
 
             yield run
         finally:
@@ -67,11 +68,25 @@ async def test_failover_after_leader_kill_fails_no_request(run: Run) -> None:
 
 
 @pytest.mark.extended
-async def test_failover_after_leader_vanishes_fails_no_request(run: Run) -> None:
-    found = await run([None], False, vanish=True)
+async def test_failover_after_leader_freezes_fails_no_request(run: Run) -> None:
+    found = await run([None], False, "frozen")
     check(found)
     steps = found.rounds[0].timeline
     assert steps["the winner asks for pre-votes"] > 1000, "only the election timeout of 2 s has revealed the loss"
+    assert UNREACHABLE not in steps, "a stalled process is not a lost machine"
+
+
+@pytest.mark.extended
+async def test_failover_after_leader_vanishes_fails_no_request(run: Run) -> None:
+    try:
+        found = await run([None], False, "vanished")
+    except FailoverError as error:
+        if isinstance(error.__cause__, PermissionError):
+            pytest.skip(str(error))
+        raise
+    check(found)
+    steps = found.rounds[0].timeline
+    assert steps[UNREACHABLE] <= steps["the winner asks for pre-votes"]
 
 
 def test_failover_benchmark_refuses_two_ways_to_lose_a_leader(capsys: pytest.CaptureFixture[str]) -> None:

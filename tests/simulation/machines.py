@@ -55,6 +55,7 @@ from trimaran.cluster.client.merging import Merged
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.gateways import REPORT_S
 from trimaran.cluster.metrics import LAG_PROBE_S
+from trimaran.cluster.network import leader_probe
 from trimaran.cluster.network.peers import PING_S, SILENCE_S
 from trimaran.cluster.network.wire import Hello, Report
 from trimaran.cluster.raft.membership import ChangeRefusedError
@@ -297,6 +298,7 @@ class World:
             put(trimaran.cluster.replica_process, Tuning=self._tune, fail=self._fail)
             ease = self.plan.ease
             put(trimaran.cluster.network.peers, PING_S=PING_S * ease, SILENCE_S=SILENCE_S * ease)
+            put(leader_probe, tcp_state=lambda connection: connection.transport and connection.transport.tcp_state())
             put(trimaran.cluster.gateways, REPORT_S=REPORT_S * ease)
             put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.leader.leadership, HANDOVER_BACKOFF_S=HANDOVER_BACKOFF_S)

@@ -15,6 +15,7 @@ from math import ceil
 from typing import Any
 
 from tests.simulation.event_loop import Process, Scheduler
+from trimaran.cluster.network.leader_probe import TcpState
 
 LOCAL_DELAY_S = (0.00002, 0.0001)
 SYN_AGAIN_S = 1.0
@@ -32,7 +33,7 @@ class End(asyncio.Transport):
         self.other: End | None = None
         self.is_open = True
         self.is_cut = False
-        self.arrival_s = 0.0
+        self.arrival_s = self._acknowledged_s = self._written_s = 0.0
         self.held: list[tuple[float, bytes | None]] = []
         self.silenced_s: float | None = None
         self._early: list[bytes] = []
@@ -42,7 +43,15 @@ class End(asyncio.Transport):
 
     def write(self, data: Any) -> None:
         if self.is_open and not self.process.is_dead:
+            self._written_s, blocked = self.process.now_s(), self._network.blocked
+            if not (self.is_cut or self.way in blocked or self.way[::-1] in blocked):
+                self._acknowledged_s = self._written_s
             self._send(bytes(data))
+
+    def tcp_state(self) -> TcpState:
+        """The peer's kernel acknowledges a write if both directions work, even while its process is paused."""
+        is_waiting = self._written_s > self._acknowledged_s
+        return TcpState(self.process.now_s() - self._acknowledged_s if is_waiting else 0.0, 0.0)
 
     def abort(self) -> None:
         if self.is_open and not self.process.is_dead:

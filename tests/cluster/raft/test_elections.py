@@ -107,6 +107,19 @@ def test_pre_vote_is_granted_immediately_after_leader_disconnects() -> None:
     assert grants_pre_vote(harness)
 
 
+def test_unreachable_leader_ends_the_election_timeout_until_its_next_message() -> None:
+    harness = settled()
+    heartbeat = ("c", harness.append((2, 1), term=1))
+    harness.tick(heartbeat)
+    harness.engine.expire_leader()
+    assert harness.engine.next_wakeup() <= harness.now_s + TUNING.jitter_s
+    assert grants_pre_vote(harness)
+    assert (harness.engine.leader, harness.engine.current_term) == ("c", 1)
+    harness.tick(heartbeat)
+    assert not grants_pre_vote(harness)
+    assert harness.engine.next_wakeup() >= harness.now_s + TUNING.election_min_s
+
+
 def test_leader_grants_no_vote() -> None:
     harness = EngineHarness()
     harness.lead()
@@ -140,6 +153,22 @@ def asking(members: str = "abcde") -> tuple[EngineHarness, PreVote]:
     harness.wait(1.0)
     harness.tick()
     return harness, harness.got(PreVote)[0]
+
+
+def test_better_candidate_asks_again_when_a_voter_notices_the_loss_later() -> None:
+    harness, request = asking("abc")
+    harness.tick(("b", PreVoteResponse(1, request.round, False)))
+    assert not grants_pre_vote(harness, last=(1, 0))
+    assert harness.got(PreVote) == harness.got(PreVote, "b") == [request]
+    harness.tick(("b", PreVoteResponse(1, request.round, True)))
+    assert harness.got(RequestVote)
+
+
+def test_worse_candidate_does_not_ask_again() -> None:
+    """If both did, they would exchange requests without end."""
+    harness, _ = asking("abc")
+    assert not grants_pre_vote(harness, term=1, last=(9, 1))
+    assert not harness.got(PreVote)
 
 
 def test_pre_votes_of_earlier_round_are_ignored() -> None:

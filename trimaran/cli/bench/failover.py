@@ -12,7 +12,7 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter, validators
 
-from trimaran.cli.loadgen.failover import Failover, FailoverError, Findings
+from trimaran.cli.loadgen.failover import Failover, FailoverError, Fault, Findings
 from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
@@ -27,8 +27,13 @@ from trimaran.cli.terminal.output import (
 )
 
 NODES = 3
-TARGETS_MS = {"SIGKILL": "p50 200, p95 300", "SIGTERM": "50", "SIGSTOP": "p95 500"}
-"""Target times until writes are acknowledged again, by the signal that the leader gets."""
+CASES: dict[Fault | None, tuple[str, str]] = {
+    None: ("SIGTERM", "50"),
+    "killed": ("SIGKILL", "p50 200, p95 300"),
+    "vanished": ("SIGSTOP and no packets", "p95 500"),
+    "frozen": ("SIGSTOP", "p95 1,500"),
+}
+"""For a planned stop and each fault: its description, and the target in ms until writes are acknowledged again."""
 
 
 def failover(
@@ -37,7 +42,8 @@ def failover(
         int, Parameter(alias="-n", validator=validators.Number(gte=1, lte=10_000), help="Number of failovers.")
     ] = 50,
     planned: Annotated[bool, Parameter(help="Stop each leader with SIGTERM instead of killing it.")] = False,
-    vanish: Annotated[bool, Parameter(help="Freeze each leader, so that it closes no connection.")] = False,
+    vanish: Annotated[bool, Parameter(help="Freeze each leader and discard its packets, as in a power cut.")] = False,
+    freeze: Annotated[bool, Parameter(help="Only freeze each leader, like a process that hangs.")] = False,
     workers: Annotated[
         int, Parameter(alias="-c", validator=validators.Number(gte=6, lte=1000), help="Concurrent requests.")
     ] = 18,
@@ -63,13 +69,14 @@ def failover(
 
     Exit code 1: a request failed, or a message was lost or duplicated.
     """
-    if planned and vanish:
-        raise UsageError("--planned and --vanish are different ways to lose a leader: give only one")
+    if planned + vanish + freeze > 1:
+        raise UsageError("--planned, --vanish and --freeze are different ways to lose a leader: give only one")
     if not 1 <= http_port <= 65_000:
         raise CommandError(f"--http-port {http_port}: choose from 1 to 65000")
     if (port := taken_port(NODES, http_port)) is not None:
         raise CommandError(f"port {port} is in use: choose others with --http-port")
-    benchmark = partial(Failover, planned=planned, vanish=vanish, workers=workers, body_bytes=body_bytes)
+    fault: Fault = "vanished" if vanish else "frozen" if freeze else "killed"
+    benchmark = partial(Failover, planned=planned, fault=fault, workers=workers, body_bytes=body_bytes)
     try:
         if data is not None:
             found = _run(data, http_port, rounds, benchmark)
@@ -106,7 +113,7 @@ def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[Loca
 
 def show(found: Findings) -> None:
     """Print the results as tables."""
-    signal = "SIGTERM" if found.planned else "SIGSTOP" if found.vanish else "SIGKILL"
+    signal, target_ms = CASES[None if found.planned else found.fault or "killed"]
     print_line(f"{len(found.rounds)} rounds: {signal} to the leader of three nodes on this machine, under load")
     what = {
         "first_ms": "until a write sent after the signal is acknowledged",
@@ -117,7 +124,7 @@ def show(found: Findings) -> None:
     columns = ("", "p50 ms", "p95 ms", "max ms")
     spreads = ((words, found.spread(name)) for name, words in what.items())
     print_table(columns, [(words, s.p50_ms, s.p95_ms, s.max_ms) for words, s in spreads], numbers=columns[1:])
-    print_line(f"target: {TARGETS_MS[signal]} ms. Time since the signal, from the nodes' logs:")
+    print_line(f"target: {target_ms} ms. Time since the signal, from the nodes' logs:")
     rows = [(step, s.p50_ms, s.p95_ms, s.max_ms) for step, s in found.timeline().items()]
     print_table(columns, rows, numbers=columns[1:])
     print_line(

@@ -7,8 +7,8 @@ fail. At the end the queue is drained and compared with the acknowledged sends.
 In a planned stop the leader has its own clients too. They leave when it closes their connection, and none of their
 requests may fail either.
 
-A leader that *vanishes* is frozen until writes have resumed, and killed only then. Like a machine that loses power, it
-closes no connection. Unlike such a machine, its kernel still acknowledges TCP segments, which the nodes do not observe.
+A leader that *freezes* or *vanishes* closes no connection, and is killed only once writes have resumed. The first is a
+process that hangs. The second also acknowledges no TCP segment, like a machine that has lost power.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ import itertools
 import os
 import signal
 import time
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -29,8 +29,9 @@ from trimaran.api.responses import ShardStatus, Status
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.failover_load import EMPTY, QUEUE, Ledger, Load
 from trimaran.cli.loadgen.load import quantiles
+from trimaran.cli.loadgen.packet_loss import unreachable
 from trimaran.cli.local_cluster import LocalNode
-from trimaran.cluster.election_log import ELECTION_STEPS
+from trimaran.cluster.election_log import ELECTION_STEPS, LEADER_UNREACHABLE
 from trimaran.cluster.raft.tuning import Tuning
 
 SETTLE_S = 1.0
@@ -42,6 +43,8 @@ STEP_TIMEOUT_S = 60.0
 POLL_S = 0.02
 
 Progress = Callable[[str], None]
+Fault = Literal["killed", "frozen", "vanished"]
+"""How a leader is lost, unless its stop is planned."""
 
 
 class FailoverError(Exception):
@@ -88,7 +91,7 @@ class Findings(msgspec.Struct, frozen=True):
     sent: int
     lost: int
     doubled: int
-    vanish: bool = False
+    fault: Fault | None = None
 
     @property
     def is_clean(self) -> bool:
@@ -110,11 +113,12 @@ class Failover:
     """A failover benchmark on a cluster that is already running."""
 
     def __init__(
-        self, nodes: list[LocalNode], *, planned: bool, workers: int, body_bytes: int, vanish: bool = False
+        self, nodes: list[LocalNode], *, planned: bool, workers: int, body_bytes: int, fault: Fault = "killed"
     ) -> None:
         self._nodes = {node.name: node for node in nodes}
         self._planned, self._workers, self._body_bytes = planned, workers, body_bytes
-        self._vanish = vanish
+        self._fault = None if planned else fault
+        self._keeps_connections = self._fault in ("frozen", "vanished")
         self._ledger = Ledger()
 
     async def run(self, victims: Sequence[str | None], progress: Progress = lambda text: None) -> Findings:
@@ -126,12 +130,11 @@ class Failover:
                 raise FailoverError(f"a queue could not be created: {response.content.decode(errors='replace')}")
         first.close()
         measured = []
-        verb = "stopped" if self._planned else "frozen" if self._vanish else "killed"
         for number, victim in enumerate(victims, 1):
             last = await self._round(victim or await self._leader())
             measured.append(last)
             progress(
-                f"{number} of {len(victims)}: {last.victim} {verb}, "
+                f"{number} of {len(victims)}: {last.victim} {self._fault or 'stopped'}, "
                 f"acknowledged again after {last.first_ms:.0f} ms, longest gap {last.gap_ms:.0f} ms"
             )
         await self._drain()
@@ -139,7 +142,7 @@ class Failover:
         lost = len(ledger.accepted - ledger.received.keys())
         requests, failures = dict(ledger.requests), dict(ledger.failures)
         return Findings(
-            self._planned, measured, requests, failures, len(ledger.accepted), lost, ledger.doubled, self._vanish
+            self._planned, measured, requests, failures, len(ledger.accepted), lost, ledger.doubled, self._fault
         )
 
     async def _round(self, victim: str) -> Round:
@@ -154,17 +157,14 @@ class Failover:
         fresh = [await Connection.open(url) for url in urls]
         loaded_s = time.perf_counter()
         # `usual_gap_ms` needs as much time under load before the signal as the failover takes after it.
-        await asyncio.sleep(SETTLE_S + (Tuning().election_max_s if self._vanish else 0))
+        await asyncio.sleep(SETTLE_S + (Tuning().election_max_s if self._keeps_connections else 0))
         logs = {node.name: node.log.stat().st_size for node in self._nodes.values()}
 
         at_s, began_s = time.time(), time.perf_counter()
         assert doomed.process is not None
-        if self._planned:
-            doomed.process.terminate()
-        else:
-            os.killpg(doomed.process.pid, signal.SIGSTOP if self._vanish else signal.SIGKILL)
-        answered_s = await asyncio.gather(*(self._probe(connection) for connection in fresh))
-        if self._vanish:
+        with self._losing(doomed.process.pid):
+            answered_s = await asyncio.gather(*(self._probe(connection) for connection in fresh))
+        if self._keeps_connections:
             await doomed.kill()
         code = await doomed.process.wait()
         if self._planned and code != 0:
@@ -186,6 +186,24 @@ class Failover:
         await self._wait_until_caught_up(doomed, survivors)
         await load.stop()
         return measured
+
+    @contextlib.contextmanager
+    def _losing(self, pid: int) -> Iterator[None]:
+        """Stop a node or inject the fault. A vanished node is unreachable until the context ends."""
+        if self._planned:
+            os.kill(pid, signal.SIGTERM)
+        else:
+            os.killpg(pid, signal.SIGSTOP if self._keeps_connections else signal.SIGKILL)
+        with contextlib.ExitStack() as stack:
+            if self._fault == "vanished":
+                try:
+                    stack.enter_context(unreachable(pid))
+                except OSError as error:
+                    raise FailoverError(
+                        f"cannot discard the leader's packets: {error.strerror or error}. Run as root on Linux 5.6 or "
+                        "later (in a container, with SYS_PTRACE and NET_ADMIN), or use --freeze"
+                    ) from error
+            yield
 
     async def _probe(self, connection: Connection) -> float:
         """Send one message, and return the time at which it was acknowledged."""
@@ -263,6 +281,7 @@ def timeline(nodes: Iterable[LocalNode], logs: dict[str, int], victim: str, at_s
     steps: dict[str, Callable[[dict[str, Any]], bool]] = {
         "the leader hands over": lambda s: s["event"] == "handing over" and s["node"] == victim,
         "a node loses its connection to it": lambda s: s["event"] == "replica disconnected" and s["peer"] == victim,
+        "a node finds its machine unreachable": lambda s: s["event"] == LEADER_UNREACHABLE and s["peer"] == victim,
         "the winner asks for pre-votes": lambda s: s["event"] == ELECTION_STEPS["asked"] and s["node"] == winner,
         "the winner asks for votes": lambda s: s["event"] == ELECTION_STEPS["campaigned"] and s["node"] == winner,
         "the winner is elected": lambda s: s["event"] == ELECTION_STEPS["won"] and s["node"] == winner,
