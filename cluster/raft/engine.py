@@ -277,6 +277,10 @@ class Engine:
         """On the leader, send each follower the entries that its window allows, and any heartbeats that are due."""
         self._leader.replicate()
 
+    def replicate_to_majority(self) -> None:
+        """Replicate only to the followers that a commit needs. `replicate` must follow within `Tuning.defer_s`."""
+        self._leader.replicate_to_majority()
+
     def confirm_leadership(self) -> None:
         """Make the next `replicate` send heartbeats, whose responses advance `confirmed_since`."""
         self._leader.request_heartbeats()

@@ -85,6 +85,15 @@ class LeaderRole:
         if self._core.is_leader:
             self._replication.replicate(self._snapshot_sources, self._log.commit_index, self._monotonic())
 
+    def replicate_to_majority(self) -> None:
+        """Like `replicate`, but defer the entries for followers that a commit does not need."""
+        if self._core.is_leader:
+            voters, now_s = self._core.voters, self._monotonic()
+            # The follower with the longest log wins the next election, so it must be one that can lead.
+            candidates = (voters & self._connected) - self.ineligible - self.last_choice
+            needed = self._replication.fastest(candidates, len(voters) // 2, now_s)
+            self._replication.replicate(self._snapshot_sources, self._log.commit_index, now_s, needed)
+
     def _snapshot_sources(self, name: str) -> list[str]:
         """Return the replicas from which `name` can fetch a snapshot: caught-up followers first, the leader last."""
         followers = self.handover_candidates.keys() - {name}
@@ -155,7 +164,7 @@ class LeaderRole:
         self._host.on_follower_status(node, message.wall_ms, message.clock_ms, message.has_space)
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
-        """Return whether `message` is an ack from a responsive, trusted voter that was sent every entry."""
+        """Return whether `message` is an ack from a responsive, trusted voter for which no entry is due."""
         core, follower = self._core, self._replication.followers.get(node)
         return (
             follower is not None
@@ -163,7 +172,8 @@ class LeaderRole:
             and message.term == core.current_term
             and message.ok
             and message.trusted
-            and message.match_index <= self._journal.last_index < follower.next_index
+            and message.match_index <= self._journal.last_index
+            and (follower.next_index > self._journal.last_index or follower.is_deferred)
             and self.may_propose
             and self.confirmed_since() > -inf
             and core.last_response_s[node] > self._monotonic() - self._tuning.election_min_s

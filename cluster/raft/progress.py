@@ -41,6 +41,8 @@ class Progress:
     """The highest index that the follower acknowledged on earlier connections."""
     probing: bool = True
     heartbeat_due: bool = True
+    is_deferred: bool = False
+    """Whether entries are being held back for a batch, although the window allows them."""
     echo_s: float = -inf
     """Send time, on the leader's clock, of the latest message that it responded to. -inf while it is untrusted."""
     admit_index: int | None = None
@@ -57,9 +59,9 @@ class Progress:
     """The progress that the follower last reported, if it is fetching a snapshot."""
     resume_after: int = 0
     """Index after which the follower will need the log once its snapshot is installed. 0 if not known yet."""
-    _catch_up_round: tuple[int, float] = (0, -inf)
-    _last_ack_s: float = -inf
+    last_ack_s: float = -inf
     """Time at which the follower last acknowledged a message in flight."""
+    _catch_up_round: tuple[int, float] = (0, -inf)
     _in_flight: deque[_InFlight] = field(default_factory=deque)
     _in_flight_bytes: int = 0
 
@@ -91,7 +93,7 @@ class Progress:
 
     def is_stalled(self, now_s: float, timeout_s: float) -> bool:
         """Return whether the oldest message in flight has timed out. Its timer restarts with each acknowledgement."""
-        return bool(self._in_flight) and now_s - max(self._in_flight[0].at_s, self._last_ack_s) > timeout_s
+        return bool(self._in_flight) and now_s - max(self._in_flight[0].at_s, self.last_ack_s) > timeout_s
 
     def resend(self) -> None:
         """Probe again, starting after the last acknowledged entry."""
@@ -110,7 +112,7 @@ class Progress:
         ):
             message = self._in_flight.popleft()
             self._in_flight_bytes -= message.payload_bytes
-            self._last_ack_s = now_s
+            self.last_ack_s = now_s
             if message.in_flight_bytes >= MEASURED_BYTES_MIN:
                 self.window.update(message.payload_bytes, message.in_flight_bytes, now_s - message.at_s)
         self.match_index = max(self.match_index, match_index)
@@ -154,7 +156,7 @@ class Progress:
 
     def _probe(self, next_index: int) -> None:
         self.next_index = next_index
-        self.probing = True
+        self.probing, self.is_deferred = True, False
         self.heartbeat_due = True
         self.split_entry, self.part_end = None, 0
         self._in_flight.clear()

@@ -3,11 +3,15 @@
 `cluster.raft.progress` tracks each follower. An entry that is too large for one message is sent in parts, so that
 neither side times out however long the transfer takes. A follower that needs compacted entries is told where to fetch a
 snapshot (`cluster.raft.snapshot_receiver`).
+
+Each message costs a follower a wake-up and a sync, and a commit needs only a majority. While entries are frequent,
+short ticks therefore send them only to the fastest followers, and the next full tick sends the others one batch. If one
+of those acknowledges first, it is the fastest from then on. To Raft, this is no different from a delay in the network.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Container, Iterable, Set
 from math import inf
 
 from trimaran.cluster.raft.host import Context
@@ -87,17 +91,43 @@ class Replication:
                 floors.append(follower.resume_after + 1)
         return floors
 
-    def replicate(self, sources: Callable[[str], list[str]], commit_index: int, now_s: float) -> None:
+    def fastest(self, candidates: Set[str], count: int, now_s: float) -> list[str] | None:
+        """Return the `count` candidates that acknowledged the most entries first.
+
+        Return None if too few have responded to a message of the last `Tuning.defer_s`. Entries are then rare or
+        round trips long, so a batch would save nothing.
+        """
+        since_s = now_s - self._tuning.defer_s
+        ranked = [
+            (-follower.match_index, follower.last_ack_s, name)
+            for name, follower in self.followers.items()
+            if follower.echo_s > since_s and not follower.probing and name in candidates
+        ]
+        return [name for _, _, name in sorted(ranked)[:count]] if len(ranked) >= count else None
+
+    def replicate(
+        self, sources: Callable[[str], list[str]], commit_index: int, now_s: float, needed: Container[str] | None = None
+    ) -> None:
         """Send each connected follower the entries that its window allows, and any heartbeat that is due.
 
-        `sources(name)` returns the replicas from which the follower `name` can fetch a snapshot.
+        `sources(name)` returns the replicas from which the follower `name` can fetch a snapshot. If `needed` is given,
+        the entries for all other followers are deferred.
         """
+        tuning = self._tuning
         for name, follower in self.followers.items():
             if name not in self._connected:
                 continue
-            if follower.is_stalled(now_s, self._tuning.resend_timeout_s):
+            if follower.is_stalled(now_s, tuning.resend_timeout_s):
                 follower.resend()  # may fall back to entries that have since been compacted
             if follower.next_index > self._journal.last_index and not follower.heartbeat_due:
+                continue
+            follower.is_deferred = (
+                needed is not None
+                and name not in needed
+                and not (follower.heartbeat_due or follower.probing)
+                and follower.can_send(tuning.window_messages, tuning.window_bytes)
+            )
+            if follower.is_deferred:
                 continue
             if not self.needs_snapshot(follower):
                 self._replicate(name, follower, commit_index, now_s)

@@ -55,7 +55,15 @@ class Tuning:
     """
 
     defer_s: float = 0.01
-    """How long short ticks may defer work other than entries and timers: reports, and applying on followers."""
+    """How long a leader's short ticks may defer work: reports, and replication to the followers that a commit does not
+    need. A commit therefore waits at most this long for a stalled follower before the others get the entry.
+    """
+
+    follower_defer_s: float = 0.05
+    """How long a follower may defer applying. A new leader first applies these entries, which delays a failover."""
+
+    follower_defer_entries: int = 12
+    """Number of deferred entries at which a follower applies them. With more, the next entry waits noticeably."""
 
     batch_bytes: int = 128 * 1024
     """Maximum payload of one message. A larger entry is sent in parts. Only complete messages reset the election timer,

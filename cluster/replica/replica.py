@@ -311,14 +311,8 @@ class Replica:
         engine, leadership, now_s = self.engine, self._leadership, self._monotonic()
         if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
             return now_s
-        due_s = now_s + self._tuning.defer_s
         if leadership is None:
-            if not self._inbox or engine.commit_index - engine.applied_index >= self._tuning.apply_entries // 2:
-                return now_s
-            self._store.begin()
-            self._read_inbox()
-            self._commit()
-            return due_s
+            return self._follow_short_tick(now_s)
         # A leader without free space must try a handover before it refuses anything, which needs a full tick.
         if self._upgrades.holds_requests or not (
             self._is_serving and leadership.has_only_data_entries and self._disk_space.has_local_space
@@ -332,14 +326,24 @@ class Replica:
         self._commit()
         if engine.commit_index > engine.applied_index or not engine.is_leader:
             return now_s
-        return min(due_s, leadership.next_wakeup())
+        return min(now_s + self._tuning.defer_s, leadership.next_wakeup())
+
+    def _follow_short_tick(self, now_s: float) -> float:
+        if not self._inbox:
+            return now_s
+        self._store.begin()
+        self._read_inbox()
+        self._commit()
+        # Applying right after an acknowledgement overlaps with the leader's work, instead of delaying the next entry.
+        is_batch_full = self.engine.commit_index - self.engine.applied_index >= self._tuning.follower_defer_entries
+        return now_s if is_batch_full else now_s + self._tuning.follower_defer_s
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
         self._timekeeper.check()
         if self.clock.is_compared and now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
         leadership.answer_reads()
-        self.engine.replicate()
+        self.engine.replicate_to_majority()
         self._outbox.release_outcomes()
         leadership.compute_next_due()
 

@@ -45,6 +45,7 @@ def short_round(cluster: MemoryCluster) -> float:
 
 
 def test_short_ticks_replicate_and_answer_a_send(cluster: MemoryCluster) -> None:
+    cluster.now_s += 2 * cluster.tuning.defer_s
     seq = cluster.ask(Send("jobs", 1), BLOCK)
     assert short_round(cluster) == pytest.approx(cluster.tuning.defer_s)
     assert isinstance(cluster.answer(seq), Sent)
@@ -55,13 +56,35 @@ def test_short_ticks_replicate_and_answer_a_send(cluster: MemoryCluster) -> None
 def test_follower_defers_no_more_entries_than_one_full_tick_applies(cluster: MemoryCluster) -> None:
     follower = followers(cluster)[0]
     applied_index = follower.engine.applied_index
-    for _ in range(2 * cluster.tuning.apply_entries):
+    leader, tuning, waits_s = cluster.replicas[cluster.leader], cluster.tuning, []
+    for _ in range(tuning.follower_defer_entries + 1):  # each entry brings the commit of the previous one
         cluster.ask(Send("jobs", 1), BLOCK)
-        short_round(cluster)
+        leader.tick()
+        cluster._deliver()
+        waits_s.append(follower.short_tick() - cluster.now_s)
+        cluster._deliver()
+    assert waits_s == pytest.approx([tuning.follower_defer_s] * tuning.follower_defer_entries + [0])
+    assert leader.engine.match_index(follower.name) == leader.engine.last_index, "it acknowledges before it applies"
     assert follower.engine.applied_index == applied_index
-    assert follower.short_tick() == cluster.now_s
     follower.tick()
     assert follower.engine.applied_index == follower.engine.commit_index > applied_index
+
+
+def test_frequent_entries_reach_one_follower_at_once_and_the_other_in_a_full_tick(cluster: MemoryCluster) -> None:
+    leader = cluster.replicas[cluster.leader]
+
+    def lags() -> list[int]:
+        return sorted(leader.engine.last_index - each.engine.durable_index for each in followers(cluster))
+
+    cluster.now_s += 2 * cluster.tuning.defer_s
+    for _ in range(4):
+        seq = cluster.ask(Send("jobs", 1), BLOCK)
+        assert short_round(cluster) == pytest.approx(cluster.tuning.defer_s)
+        assert isinstance(cluster.answer(seq), Sent)
+    assert lags() == [0, 3]
+    leader.tick()
+    short_round(cluster)
+    assert lags() == [0, 0]
 
 
 def test_access_key_change_needs_a_full_tick(cluster: MemoryCluster) -> None:
