@@ -260,6 +260,11 @@ class LeaderRole:
 
     def transfer(self, to: str | None, cause: Cause) -> None:
         """Start a handover, unless this replica cannot propose or is the only voter."""
+        if cause == "balance":
+            # The controller may not know yet that the target is lost, and the attempt would only delay requests.
+            target = self._replication.followers.get(to or "")
+            if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
+                return
         if self.may_propose and self._core.voters != {self._name}:
             self.handover.start(to, self._monotonic() + self._tuning.handover_timeout_s)
             self.handovers[cause] += 1

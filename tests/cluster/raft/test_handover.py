@@ -90,3 +90,16 @@ def test_handovers_are_counted_by_cause_and_not_restarted() -> None:
     assert harness.engine.may_propose, "it was given up"
     harness.engine.transfer(cause="damage")
     assert harness.engine.handovers == {"no_room": 1, "damage": 1}
+
+
+def test_balancing_does_not_pause_the_shard_for_a_silent_target() -> None:
+    harness = leading()
+    answer(harness, *"bcde")
+    harness.wait(0.31)
+    answer(harness, *"cde")
+    for target in ("b", "unknown"):
+        harness.engine.transfer(target, cause="balance")
+        assert harness.engine.may_propose
+    harness.engine.transfer("c", cause="balance")
+    harness.tick()
+    assert asked(harness) == ["c"]
