@@ -15,7 +15,7 @@ from trimaran.cluster.raft.handover import Cause
 
 ELECTION_STEPS = {"asked": "requesting pre-votes", "campaigned": "requesting votes", "won": "won the election"}
 """The log event for each step of an election. `trimaran bench failover` parses these to time a failover."""
-LEADER_UNREACHABLE = "the leader's machine is unreachable"
+LEADER_UNREACHABLE = "cannot reach the leader's machine"
 """The log event for a finding of `cluster.network.leader_probe`."""
 
 HANDOVERS: dict[Cause, str] = {

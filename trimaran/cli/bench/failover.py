@@ -42,7 +42,7 @@ def failover(
         int, Parameter(alias="-n", validator=validators.Number(gte=1, lte=10_000), help="Number of failovers.")
     ] = 50,
     planned: Annotated[bool, Parameter(help="Stop each leader with SIGTERM instead of killing it.")] = False,
-    vanish: Annotated[bool, Parameter(help="Freeze each leader and discard its packets, as in a power cut.")] = False,
+    vanish: Annotated[bool, Parameter(help="Freeze each leader and discard its packets. Needs root.")] = False,
     freeze: Annotated[bool, Parameter(help="Only freeze each leader, like a process that hangs.")] = False,
     workers: Annotated[
         int, Parameter(alias="-c", validator=validators.Number(gte=6, lte=1000), help="Concurrent requests.")
