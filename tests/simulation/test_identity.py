@@ -21,6 +21,7 @@ def earlier_disk(restarts: int) -> Disk:
         for _ in range(1 + restarts):
             cluster.boot("n1", "n2", "n3")
             assert cluster.serves("n1")
+            cluster.run_for(0.5)  # followers defer applying
             cluster.crash()
     return cluster.world.machines["n3"].disk
 

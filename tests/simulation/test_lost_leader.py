@@ -1,0 +1,45 @@
+"""Followers replace a lost machine before the election timeout, but wait for a leader that is only stalled."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.simulation.manual_cluster import ManualCluster
+from trimaran.cluster.election_log import LEADER_UNREACHABLE
+
+
+@pytest.fixture(params=range(4))
+def cluster(request: pytest.FixtureRequest) -> Iterator[ManualCluster]:
+    cluster = ManualCluster(request.param)
+    with cluster.world.installed():
+        cluster.boot("n1", "n2", "n3")
+        assert cluster.serves("n1")
+        cluster.run_for(2.0 + 0.025 * request.param)  # varies the time since the last heartbeat
+        yield cluster
+
+
+def test_power_cut_causes_one_election_within_400_ms(cluster: ManualCluster) -> None:
+    cluster.world.crash(cluster.world.leader(), power=True)
+    cluster.run_for(0.4)
+    assert cluster.world.leader().replica.engine.has_applied_own_term
+    assert cluster.oracle.totals["elections"] == 2
+
+
+def test_stall_shorter_than_the_election_timeout_causes_no_election(cluster: ManualCluster) -> None:
+    process = cluster.world.leader().shard
+    process.pause()
+    cluster.run_for(0.45)
+    process.resume()
+    cluster.run_for(2.0)
+    assert cluster.oracle.totals["elections"] == 1
+
+
+def test_one_follower_that_cannot_reach_the_leader_causes_no_election(cluster: ManualCluster) -> None:
+    leader = cluster.world.leader().name
+    follower = min(cluster.world.machines.keys() - {leader})
+    cluster.world.network.block([(leader, follower), (follower, leader)])
+    cluster.run_for(2.0)
+    assert sum(LEADER_UNREACHABLE in line for line in cluster.said) == 1
+    assert cluster.oracle.totals["elections"] == 1
