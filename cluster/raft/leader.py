@@ -259,7 +259,7 @@ class LeaderRole:
     # --- leadership transfer ------------------------------------------------------------------------------------------
 
     def transfer(self, to: str | None, cause: Cause) -> None:
-        """Start a handover, unless this replica cannot propose or is the only voter."""
+        """Start a handover, unless this replica cannot propose, is the only voter, or would balance to a silent one."""
         if cause == "balance":
             # The controller may not know yet that the target is lost, and the attempt would only delay requests.
             target = self._replication.followers.get(to or "")

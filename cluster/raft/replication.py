@@ -92,7 +92,7 @@ class Replication:
         return floors
 
     def fastest(self, candidates: Set[str], count: int, now_s: float) -> list[str] | None:
-        """Return the `count` candidates that acknowledged the most entries first.
+        """Return the `count` candidates with the highest match index. The earlier acknowledgement breaks a tie.
 
         Return None if too few have responded to a message of the last `Tuning.defer_s`. Entries are then rare or
         round trips long, so a batch would save nothing.

@@ -162,7 +162,7 @@ class Failover:
 
         at_s, began_s = time.time(), time.perf_counter()
         assert doomed.process is not None
-        with self._losing(doomed.process.pid):
+        with self._take_down(doomed.process.pid):
             answered_s = await asyncio.gather(*(self._probe(connection) for connection in fresh))
         if self._keeps_connections:
             await doomed.kill()
@@ -188,7 +188,7 @@ class Failover:
         return measured
 
     @contextlib.contextmanager
-    def _losing(self, pid: int) -> Iterator[None]:
+    def _take_down(self, pid: int) -> Iterator[None]:
         """Stop a node or inject the fault. A vanished node is unreachable until the context ends."""
         if self._planned:
             os.kill(pid, signal.SIGTERM)
