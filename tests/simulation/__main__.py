@@ -38,30 +38,34 @@ def main() -> int:
 
 
 def _campaign(seeds: range, arguments: argparse.Namespace) -> int:
-    began_s, done, failed, simulated_s, totals = time.monotonic(), 0, 0, 0.0, collections.Counter[str]()
+    began_s, done, simulated_s, totals = time.monotonic(), 0, 0.0, collections.Counter[str]()
     faults = tuple(arguments.faults.split(",")) if arguments.faults else ()
+    failures: list[RunResult] = []
     for result in _run(seeds, faults, arguments.broken, arguments.processes):
         done += 1
         simulated_s += result.simulated_s
         for name, count in result.totals.items():
             totals[name] = max(totals[name], count) if name.endswith(" max") else totals[name] + count
         if result.check is not None:
-            failed += 1
-            _tell(make(result.seed, faults), result, arguments)
+            failures.append(result)
+            _progress(f"seed {result.seed} fails: {result.check}")
         seconds = time.monotonic() - began_s
         if sys.stderr.isatty():
             left_s = seconds / done * (len(seeds) - done)
-            sys.stderr.write(f"\r{done} of {len(seeds)} seeds, {failed} failed, {left_s:.0f} s left \r")
-        if failed and arguments.first:
+            sys.stderr.write(f"\r{done} of {len(seeds)} seeds, {len(failures)} failed, {left_s:.0f} s left \r")
+        if failures and arguments.first:
             break
+    # A replay patches the product's modules, so it must wait until the pool forks no more workers.
+    for result in failures:
+        _tell(make(result.seed, faults), result, arguments)
     seconds = time.monotonic() - began_s
     for name in sorted(totals):
         sys.stdout.write(f"{totals[name]:12,d} {name}\n")
     sys.stdout.write(
-        f"{failed} of {done} seeds failed: {simulated_s / 60:.0f} simulated minutes in {seconds:.0f} s, "
+        f"{len(failures)} of {done} seeds failed: {simulated_s / 60:.0f} simulated minutes in {seconds:.0f} s, "
         f"{simulated_s / 60 / done:.1f} minutes and {seconds / done:.2f} s each\n"
     )
-    return 1 if failed else 0
+    return 1 if failures else 0
 
 
 def digest(result: RunResult) -> str:
