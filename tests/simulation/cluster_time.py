@@ -28,6 +28,8 @@ LAG_MS = 3000
 """How far cluster time may lag true time while all wall clocks are right. Delayed timestamps cause that lag. The delay
 of the first timestamp that a restarted replica receives is allowed in addition.
 """
+READING_MS = 1000
+"""How long after a wall clock is corrected a leader may still use an earlier reading of it."""
 
 
 class ClusterTime:
@@ -40,6 +42,8 @@ class ClusterTime:
         """How far each machine's clock is ahead of true time."""
         self.behind_ms_max = 0
         self._were_clocks_right = True
+        self._corrections: list[tuple[float, list[float]]] = []
+        """For each correction of a wall clock since the last timestamp: its time, and the skews before it."""
         self._lag_ms_max: float = LAG_MS
         self._leads: list[tuple[float, float]] = [(EPOCH_MS, 0.0)]
         """The history of the leaders' lead, as (since when, by how much) in milliseconds."""
@@ -63,6 +67,10 @@ class ClusterTime:
             self._lag_ms_max = max(self._lag_ms_max, LAG_MS + self._leads[-1][1] - lead_ms)
         self._note(replica, lead_ms)
 
+    def before_correction(self, true_s: float) -> None:
+        """Record the skews before a wall clock is corrected, because readings of them may be in flight."""
+        self._corrections.append((EPOCH_MS + 1000 * true_s, self.skews_ms()))
+
     def stamped(self, replica: Replica, clock_ms: int) -> None:
         """Check a leader's `clock_ms`. It may lag true time, but must not exceed the highest possible median. A new
         leader must continue from the time that it knew.
@@ -71,7 +79,9 @@ class ClusterTime:
         lead_ms, where = clock_ms - true_ms, f"at {replica.name}"
         skews_ms = self.skews_ms()
         self._were_clocks_right &= all(abs(skew_ms) <= RIGHT_MS for skew_ms in skews_ms)
-        self._median_ms_max = max(self._median_ms_max, highest_median(skews_ms, voters // 2 + 1))
+        for each in [skews_ms, *(earlier for at_ms, earlier in self._corrections if true_ms - at_ms < READING_MS)]:
+            self._median_ms_max = max(self._median_ms_max, highest_median(each, voters // 2 + 1))
+        self._corrections.clear()
         if lead_ms > self._median_ms_max + SLACK_MS:
             self._violate(
                 "cluster time is the median",

@@ -314,6 +314,7 @@ def clock_jump(world: World, machines: list[Machine], event: Event) -> None:
     machine.jumped_s = event.value
 
     def undo() -> None:
+        world.oracle.time.before_correction(world.scheduler.skipped_s + world.scheduler.now_s)
         machine.skew_s -= machine.jumped_s
         machine.jumped_s = 0.0
 

@@ -547,6 +547,7 @@ class World:
         self.network.slow_s.clear()
         self.network.bytes_per_s.clear()
         self.network.unblock([])
+        self.oracle.time.before_correction(self.scheduler.skipped_s + self.scheduler.now_s)
         for machine in self.machines.values():
             machine.disk.heal()
             machine.skew_s -= machine.jumped_s
