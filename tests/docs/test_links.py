@@ -28,6 +28,13 @@ def test_links_in_top_level_pages_resolve(page):
     assert [link for link in links if not exists(ROOT, page + link if link.startswith("#") else link)] == []
 
 
+def test_readme_links_to_every_manual_page():
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    pages = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/*/*.md")]
+    assert len(pages) > 20
+    assert [page for page in pages if f"]({page})" not in readme] == []
+
+
 def test_mentioned_manual_pages_exist():
     files = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*") if "node_modules" not in path.parts]
     mentions = {
