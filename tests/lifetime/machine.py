@@ -10,6 +10,8 @@ import os
 import shlex
 import signal
 import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.chaos.disks import Disk
@@ -209,6 +211,15 @@ class Machine(Computer):
         self.disk.cut_power()
         self.kill()
         self.disk.power_on()
+
+    @contextmanager
+    def unplugged(self) -> Iterator[None]:
+        """Drop all packets of the machine at the switch. Its processes keep running, and no connection is closed."""
+        run("ip", "link", "set", f"to-{self.name}", "nomaster")
+        try:
+            yield
+        finally:
+            run("ip", "link", "set", f"to-{self.name}", "master", "bridge0")
 
     def replace_disk(self) -> None:
         self.kill()

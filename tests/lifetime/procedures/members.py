@@ -1,4 +1,4 @@
-"""Restarting, adding, replacing and removing nodes, replacing disks, and changing addresses."""
+"""Restarting, unplugging, adding, replacing and removing nodes, replacing disks, and changing addresses."""
 
 from tests.lifetime.checks import doctor_reports
 from tests.lifetime.machine import Machine
@@ -6,6 +6,7 @@ from tests.lifetime.manual import commands, follows
 from tests.lifetime.procedures.deploy import EXAMPLE_NODES, copy_files, node_list, start_nodes
 from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.site import Site
+from tests.lifetime.violation import until_none
 
 PAGE = "membership.md"
 SHOW = commands(PAGE, "Add, replace and remove nodes")
@@ -34,6 +35,32 @@ async def restart_nodes(life: Life) -> None:
         await may_stop(site, machine)
         await site.stop(machine)
         await site.start(machine)
+
+
+@procedure()
+async def unplug_leader(life: Life) -> None:
+    """The machine of a shard's leader loses its network, and returns once all shards have leaders on other nodes."""
+    site = life.site
+    leaders: list[str | None] = []
+
+    async def wait_for_leaders(among: list[Machine]) -> None:
+        async def obstacle() -> object:
+            status, cluster = await site.call(among[0], "GET", "/v1/cluster")
+            if status != 200:
+                return status, cluster
+            leaders[:] = [shard.get("leader") for shard in cluster["shards"]]
+            return set(leaders) - {machine.name for machine in among}
+
+        await until_none(obstacle, "every shard has a reachable leader")
+
+    await wait_for_leaders(site.members)
+    machine = site.member(life.rng.choice(leaders))
+    others = [each for each in site.members if each is not machine]
+    await may_stop(site, machine)
+    with machine.unplugged():
+        await wait_for_leaders(others)
+        await doctor_reports(site, others[0], f"{machine.name} is unreachable")
+    await site.ready(machine)
 
 
 async def _prepare_node(site: Site, address: str = "") -> Machine:
