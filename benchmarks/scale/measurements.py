@@ -19,7 +19,8 @@ def _pids(node: Node) -> list[int]:
     return [node.process.pid, *node.children()]
 
 
-def _cpu_s(pids: Sequence[int]) -> float:
+def cpu_s(pids: Sequence[int]) -> float:
+    """Return the CPU time of the running threads of these processes."""
     tasks = [task for pid in pids for task in Path(f"/proc/{pid}/task").iterdir()]
     total_ns = 0
     for task in tasks:
@@ -64,10 +65,10 @@ async def busiest_node_share(cluster: Cluster, flows: Sequence[Flow], batch: int
         async for _ in paced(cycles_per_s, cycles):
             await _cycle(flow, batch)
 
-    before = list(map(_cpu_s, pids))
+    before = list(map(cpu_s, pids))
     await asyncio.gather(*(run(position, flow) for position, flow in enumerate(flows)))
     # Divided by the planned time, so that every cluster is charged for the same number of messages.
-    return max(_cpu_s(each) - began for each, began in zip(pids, before, strict=True)) * cycles_per_s / cycles
+    return max(cpu_s(each) - began for each, began in zip(pids, before, strict=True)) * cycles_per_s / cycles
 
 
 async def limited_throughput(
