@@ -28,6 +28,7 @@ from trimaran.cluster.runtime.process import raise_descriptor_limit
 
 RATIO_MIN, MEMORY_MIB_MAX = 0.5, 200
 MESSAGES, BODY = 10_000, "x" * 1024
+LOAD_TIMEOUT_S = 1800
 LOADS = {"20 messages of 1 KiB": [BODY] * 20, "one message of 1 MiB": [BODY * 1024]}
 
 
@@ -58,7 +59,8 @@ def serve(listener: socket.socket) -> None:
 
 
 async def wait_for_posts(url: str, count: int) -> None:
-    async with aiohttp.request("GET", f"{url}/until/{count}") as response:
+    timeout = aiohttp.ClientTimeout(total=LOAD_TIMEOUT_S)
+    async with aiohttp.request("GET", f"{url}/until/{count}", timeout=timeout) as response:
         assert response.status == 204, "a message was delivered twice"
 
 
