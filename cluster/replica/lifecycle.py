@@ -28,7 +28,7 @@ import structlog
 from trimaran.cluster.metrics import ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.engine import SnapshotInstalledError
-from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, ResetRequest, SnapshotChunk
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_lost
@@ -129,6 +129,7 @@ class Lifecycle:
         self._resync_attempts, self._next_resync_s = 0, -inf
         self._is_state_aside = False
         self.replica = self._open()
+        self._restore_founders()
         if self._known.tolerance.finding and isinstance(self.replica, Replica):
             self.replica.scrub.verify_log()  # an upgrade may have corrected the check
 
@@ -164,6 +165,20 @@ class Lifecycle:
             return self._open(error)
         self._was_lost, self._is_state_aside = replica.engine.is_lost, False
         return replica
+
+    def _restore_founders(self) -> None:
+        """Use the configured members if `members.json` lists others, although the cluster has never changed them.
+
+        Releases up to 0.2.0 can leave a reverted first change in that file. The process checks before its first tick
+        that the configured members of such a cluster are its founders.
+        """
+        engine, founders = self.replica.engine, self._configured.members
+        if self.store is None or shard_of(self._name) or not engine.is_trusted or engine.memberships.is_changed:
+            return
+        if engine.membership.members.keys() != founders.keys():
+            self._membership = configured(founders, engine.membership.cluster)
+            damage = self._record.cause if self._record is not None else None
+            self.replica = self._create_replica(self._membership, self.store, self.counters, damage)
 
     def _mark_lost_if_needed(self, store: DiskStore) -> None:
         """Mark the replica as lost if it may have forgotten votes or acknowledged entries.
@@ -355,7 +370,14 @@ class Lifecycle:
             self._persist_membership(replica.engine.membership)
 
     def _persist_membership(self, membership: Membership) -> None:
-        """Persist the current membership next to the store. It must come from a replica that has lost no data."""
+        """Persist the current membership next to the store. It must come from a replica that has lost no data.
+
+        A change is skipped until it is applied, because it may be truncated. Neither a stub nor a replica without an
+        earlier membership entry could revert it. Only the first record of a data replica cannot wait, because it tells
+        the node that the shard is founded.
+        """
+        if self.replica.engine.memberships.pending_index and not (shard_of(self._name) and self._persisted is None):
+            return
         self._membership = membership
         if membership == self._persisted:
             return

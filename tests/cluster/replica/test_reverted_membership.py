@@ -1,0 +1,78 @@
+"""If a membership change is never committed, every replica returns to the earlier members."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.disk_cluster import DiskCluster
+from tests.cluster.replica.damage import filled, follower, state_of
+from tests.storage.harness import quick_directory
+from trimaran.cluster.network.wire import MemberChangeRequest
+from trimaran.cluster.raft.membership import configured
+from trimaran.cluster.replica.side_files import read_members, write_members
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.settings import QueueSettings
+
+FOUNDERS = configured("abc", "c")
+
+
+@pytest.fixture
+def cluster():
+    with quick_directory() as directory:
+        cluster = filled(DiskCluster(Path(directory)))
+        yield cluster
+        cluster.close()
+
+
+def restart(cluster, name):
+    cluster.stop(name)
+    cluster.start(name)
+
+
+def lose_state(cluster, name):
+    cluster.stop(name)
+    state_of(cluster.path(name)).write_bytes(b"nonsense" * 10_000)
+    cluster.start(name)
+
+
+def reset(cluster, name):
+    cluster.lifecycles[name]._record_damage("a test", frozenset())
+    cluster.lifecycles[name]._set_aside()
+    restart(cluster, name)
+
+
+def check_membership(cluster, name, expected):
+    cluster.do(PutQueue("later", QueueSettings()))
+    index = cluster.replicas[cluster.leader].engine.commit_index
+    cluster.run_until(lambda: (engine := cluster.replicas[name].engine).is_trusted and engine.applied_index >= index)
+    assert cluster.replicas[name].engine.membership == expected
+    assert read_members(cluster.path(name)) == expected
+
+
+@pytest.mark.parametrize("interrupt", [restart, lose_state, reset])
+@pytest.mark.parametrize("verb", ["add", "remove", "move"])
+@pytest.mark.parametrize("is_first", [True, False])
+def test_uncommitted_change_is_reverted(cluster, is_first, verb, interrupt):
+    before = FOUNDERS if is_first else FOUNDERS.with_learner("e", "e:1")
+    if not is_first:
+        assert cluster.replicas[cluster.leader].change_members("gateway", MemberChangeRequest(1, "add", "e", "e:1"))
+        cluster.run_until(lambda: all(each.engine.memberships.applied for each in cluster.replicas.values()))
+    old, subject = cluster.leader, "d" if verb == "add" else follower(cluster)
+    cluster.block(old)
+    assert cluster.replicas[old].change_members("gateway", MemberChangeRequest(2, verb, subject, "new:1"))
+    cluster.run_until(lambda: cluster.replicas[old].engine.membership != before)
+    cluster.run_until(lambda: any(each.report().serving for name, each in cluster.replicas.items() if name != old))
+    interrupt(cluster, old)
+    cluster.run(0.1)
+    cluster.heal()
+    check_membership(cluster, old, before)
+
+
+@pytest.mark.parametrize("recorded", ["ab", "abcd"])
+def test_start_corrects_members_that_an_earlier_release_failed_to_revert(cluster, recorded):
+    cluster.stop("a")
+    write_members(cluster.path("a"), configured(recorded, "c"))
+    cluster.start("a")
+    assert cluster.replicas["a"].engine.membership == FOUNDERS
+    cluster.run_until(lambda: any(each.report().serving for each in cluster.replicas.values()))
+    check_membership(cluster, "a", FOUNDERS)
