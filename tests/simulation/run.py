@@ -217,6 +217,16 @@ class Run:
             for machine in self.world.machines.values():
                 stack.enter_context(machine.disk.trusted())
             self._compare_states()
+        self._compare_memberships()
+
+    def _compare_memberships(self) -> None:
+        """The founders are not part of the state, so its digest does not cover them."""
+        first_at: dict[int, Any] = {}
+        for machine in self.world.machines.values():
+            if machine.replica is not None and (engine := machine.replica.engine).is_trusted:
+                other = first_at.setdefault(engine.applied_index, engine)
+                if (own := engine.memberships.known[0]) != (theirs := other.memberships.known[0]):
+                    self.oracle.violate("members are the same", f"{engine.name} has {own}, {other.name} has {theirs}")
 
     def _compare_states(self) -> None:
         digests: dict[int, tuple[str, str]] = {}
