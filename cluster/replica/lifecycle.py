@@ -367,17 +367,21 @@ class Lifecycle:
                 self.counters.repairs += 1
                 _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)
         if replica.engine.is_trusted and self._membership is not replica.engine.membership:
-            self._persist_membership(replica.engine.membership)
+            self._persist_membership(self._settled_membership())
+
+    def _settled_membership(self) -> Membership:
+        """Return the membership to record, which excludes a change that may still be truncated.
+
+        Neither a stub nor a replica without an earlier membership entry could revert such a change.
+        """
+        *earlier, latest = self.replica.engine.memberships.known
+        # No other leader can truncate the change of the only voter, or the entry that founds a data shard.
+        if not earlier or earlier[-1].voters.keys() == {self._name} or _shard(earlier[-1]) != _shard(latest):
+            return latest
+        return self._persisted or earlier[-1]  # the record is newer after a restart or a forced recovery
 
     def _persist_membership(self, membership: Membership) -> None:
-        """Persist the current membership next to the store. It must come from a replica that has lost no data.
-
-        A change is skipped until it is applied, because it may be truncated. Neither a stub nor a replica without an
-        earlier membership entry could revert it. Only the first record of a data replica cannot wait, because it tells
-        the node that the shard is founded.
-        """
-        if self.replica.engine.memberships.pending_index and not (shard_of(self._name) and self._persisted is None):
-            return
+        """Persist a membership next to the store. It must come from a replica that has lost no data."""
         self._membership = membership
         if membership == self._persisted:
             return
@@ -534,7 +538,7 @@ class Lifecycle:
         _log.critical(
             "reset approved by a majority: moving the store aside", kept_as=DAMAGED_FOLDER, keeps_log=keeps_log
         )
-        last = self.replica.engine.membership
+        last = self._settled_membership()
         if last.cluster == self._membership.cluster and last.age > self._membership.age:
             self._persist_membership(last)
         self._close()

@@ -30,7 +30,6 @@ class EngineStub:
         known: list[Membership]
         version: int = 0
         is_changed: bool = True
-        pending_index: int = 0
 
     def __init__(self, membership: Membership) -> None:
         self.is_removed = False

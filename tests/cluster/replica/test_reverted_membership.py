@@ -1,16 +1,19 @@
 """If a membership change is never committed, every replica returns to the earlier members."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.disk_cluster import DiskCluster
-from tests.cluster.replica.damage import filled, follower, state_of
+from tests.cluster.replica.damage import damages, filled, flip, follower, is_healthy, state_of
 from tests.storage.harness import quick_directory
 from trimaran.cluster.network.wire import MemberChangeRequest
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.replica.side_files import read_members, write_members
+from trimaran.storage.block import encode_block
 from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.send import Send
 from trimaran.storage.settings import QueueSettings
 
 FOUNDERS = configured("abc", "c")
@@ -76,3 +79,41 @@ def test_start_corrects_members_that_an_earlier_release_failed_to_revert(cluster
     assert cluster.replicas["a"].engine.membership == FOUNDERS
     cluster.run_until(lambda: any(each.report().serving for each in cluster.replicas.values()))
     check_membership(cluster, "a", FOUNDERS)
+
+
+def test_missing_record_is_written_without_the_pending_change(cluster):
+    name, other = cluster.leader, follower(cluster)
+    cluster.block(name)
+    assert cluster.replicas[name].change_members("gateway", MemberChangeRequest(1, "remove", other))
+    cluster.run_until(lambda: cluster.replicas[name].engine.membership != FOUNDERS)
+    (cluster.path(name) / "members.json").unlink()
+    restart(cluster, name)
+    cluster.run(0.1)
+    assert read_members(cluster.path(name)) == FOUNDERS
+
+
+def test_only_voter_is_repaired_by_a_learner_whose_promotion_is_pending(tmp_path, monkeypatch):
+    with closing(DiskCluster(tmp_path, "ab")) as cluster:
+        cluster.names = "a"
+        leader, arrive = filled(cluster).replicas["a"], cluster._arrive
+
+        def drop_acks_of_promotion(source, target, message):
+            if target == "b" or "b" not in leader.engine.membership.voters:
+                arrive(source, target, message)
+
+        monkeypatch.setattr(cluster, "_arrive", drop_acks_of_promotion)
+        assert leader.change_members("gateway", MemberChangeRequest(1, "add", "b", "b:1"))
+        cluster.run_until(lambda: leader.engine.membership.learners)
+        cluster.names = "ab"
+        cluster.start("b")
+        cluster.run_until(lambda: "b" in leader.engine.membership.voters)
+        for body in (b"to be damaged", b""):
+            cluster.ask(Send("q", 1), encode_block([(body, b"")]))
+            cluster.run(0.1)
+        assert leader.engine.memberships.pending_index
+        cluster.stop("a")
+        monkeypatch.undo()
+        flip(cluster.path("a"), b"to be damaged")
+        cluster.start("a")
+        cluster.run_until(lambda: is_healthy(cluster))
+        assert damages(cluster)["a"] == (1, 1)
