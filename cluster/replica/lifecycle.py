@@ -170,7 +170,7 @@ class Lifecycle:
         """Use the configured members if `members.json` lists others, although the cluster has never changed them.
 
         Releases up to 0.2.0 can leave a reverted first change in that file. The process checks before its first tick
-        that the configured members of such a cluster are its founders.
+        that the configured members are those with which this data directory was created.
         """
         engine, founders = self.replica.engine, self._configured.members
         if self.store is None or shard_of(self._name) or not engine.is_trusted or engine.memberships.is_changed:

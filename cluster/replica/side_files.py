@@ -2,8 +2,8 @@
 
 * `ailing.json` is the damage record: the cause, and the damaged entries. It exists from when damage is found until the
   store is repaired or moved aside.
-* `members.json` is the settled membership, for finding the peers when the store cannot be read. The configuration is
-  not enough: it may be outdated, and on a node that joined later it yields a cluster id that the members would reject.
+* `members.json` is the last known membership, for finding the peers when the store cannot be read. The configuration
+  may be outdated, and on a node that joined later it yields a cluster id that the members would reject.
   In a data replica's directory it is `null` until the first membership is recorded, so that its loss can be noticed.
 """
 
@@ -67,7 +67,7 @@ def remove_side_files(directory: Path) -> None:
 
 
 def read_members(directory: Path) -> Membership | None:
-    """Read the last membership that could not be reverted when the store was readable, or None if it is unknown."""
+    """Read the recorded membership, which excludes changes that may be truncated. Return None if it is unknown."""
     try:
         return msgspec.json.decode((directory / _MEMBERS_FILE).read_bytes(), type=Membership)
     except (FileNotFoundError, msgspec.MsgspecError):
