@@ -235,8 +235,13 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
         fingerprint,
         pauses,
         location_of(signature),
-        _DOTNET in request.headers.get("User-Agent", "") and not request.app[SETTINGS].sns_certificate_url_for_dotnet,
+        _is_from_dotnet(request) and not request.app[SETTINGS].sns_certificate_url_for_dotnet,
     )
+
+
+def _is_from_dotnet(request: web.Request) -> bool:
+    """Recognise the .NET SDK, which uses the second header with `UseAlternateUserAgentHeader`."""
+    return any(_DOTNET in request.headers.get(name, "") for name in ("User-Agent", "X-Amz-User-Agent"))
 
 
 def _digest(request: web.Request, body: bytes) -> bytes:

@@ -181,13 +181,14 @@ async def test_subscribing_again_after_a_lost_seal_key_delivers_the_backlog(node
     assert (document["Message"], document["SigningCertURL"][:30]) == ("kept", "https://mq.example/base/Simple")
 
 
-async def test_dotnet_consumers_get_no_field_that_their_parser_rejects(node, hook):
+@pytest.mark.parametrize("header", ["User-Agent", "x-amz-user-agent"])
+async def test_dotnet_consumers_get_no_field_that_their_parser_rejects(node, hook, header):
     await confirmed(node, hook, "/sns#dotnet")
     await node.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=DEAD)
     documents = []
     for agent in ("Boto3/1.43", "aws-sdk-dotnet-coreclr/4.0.0.1 ua/2.1"):
         await node.sns("Publish", TopicArn=TOPIC, Message="x")
-        received = await node.sqs("ReceiveMessage", {"User-Agent": agent}, QueueUrl="dead")
+        received = await node.sqs("ReceiveMessage", {header: agent}, QueueUrl="dead")
         documents.append(json.loads(received["Messages"][0]["Body"]))
     documents.append((await hook.wait_for(1)).json)
     names = [name for each in documents for name in each if name.startswith("SigningCert")]
