@@ -281,12 +281,16 @@ async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
 
     await eventually(is_caught_up, "the leader says that the others have everything")
     await eventually(is_probed, "every process has measured its loop")
+    # Each send waited for a sync on the leader and on one follower. The other follower may sync several at once.
+    syncs = {name: (await told(name))["trimaran_commit_seconds_count"] for name in cluster.nodes}
+    assert syncs.pop(leader) >= 5
+    assert sum(syncs.values()) >= 5
+    assert min(syncs.values()) >= 1
     for name in cluster.nodes:
         found = await told(name)
         assert found["trimaran_replica_up"] == found["trimaran_ready"] == found["trimaran_has_leader"] == 1
         assert found["trimaran_leader"] == (name == leader)
         assert found[f'trimaran_role{{role="{"leader" if name == leader else "follower"}"}}'] == 1
-        assert found["trimaran_commit_seconds_count"] >= 5
         assert (found["trimaran_replication_seconds_count"] >= 5) == (name == leader)
         assert sum(found[f'trimaran_peer_connected{{peer="{other}"}}'] for other in cluster.nodes if other != name) == 2
         assert (found.get('trimaran_queue_messages{queue="q",state="ready"}') == 5) == (name == leader)
