@@ -237,14 +237,14 @@ class Cluster:
 
             await eventually(reaches_all, f"{name} reaches all nodes", self.start_timeout_s)
 
-    async def leader(self, *seen_by: str) -> str:
-        """Wait until all the given nodes agree on a leader, and return its name."""
+    async def leader(self, *seen_by: str, shard: int = 0) -> str:
+        """Wait until all the given nodes agree on the leader of a shard, and return its name."""
 
         async def agreed() -> str | None:
             leaders = set()
             for name in seen_by or tuple(self.nodes):
                 status, document = await self.call(name, "GET", "/v1/cluster")
-                leaders.add(document["shards"][0]["leader"] if status == 200 else None)
+                leaders.add(document["shards"][shard]["leader"] if status == 200 else None)
             return leaders.pop() if len(leaders) == 1 else None
 
         return str(await eventually(agreed, "a leader"))

@@ -82,7 +82,7 @@ async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, 
         await progress()
         await cluster.change("split", patterns=["shop"])
         await cluster.healthy()
-        leader = cluster.nodes[(await cluster.ok("n1", "GET", "/v1/shards"))["shards"][2]["leader"]]
+        leader = cluster.nodes[await cluster.leader(shard=2)]
         await asyncio.to_thread(leader.kill)
         await progress()
         leader.start()

@@ -56,7 +56,12 @@ async def test_no_message_is_dead_lettered_unseen_while_a_healthy_consumer_waits
     await cluster.change("enable")
     await cluster.healthy()
     await cluster.ok("n1", "PUT", "/v1/queues/jobs", {"attempts_max": ATTEMPTS_MAX, "lease_ms": LEASE_MS})
-    leaders = {shard["leader"] for shard in (await cluster.ok("n1", "GET", "/v1/cluster"))["shards"]}
+
+    async def spread_leaders():
+        leaders = {await cluster.leader(shard=shard) for shard in (0, 1)}
+        return leaders if len(leaders) == 2 else None
+
+    leaders = await eventually(spread_leaders, "balancing has no leader left to move")
     frozen = min(cluster.nodes.keys() - leaders)
     healthy = min(leaders)
     for name in (frozen, healthy):  # the streams on the healthy node are silent, because nothing reads them
