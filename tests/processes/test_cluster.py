@@ -262,32 +262,32 @@ async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
         await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
     leader = await cluster.leader()
 
-    async def told(name: str) -> dict[str, float]:
+    async def scrape(name: str) -> dict[str, float]:
         async with cluster.http.get(cluster.nodes[name].url + "/metrics") as answer:
             assert answer.status == 200
             lines = (await answer.text()).splitlines()
         return {line.rpartition(" ")[0]: float(line.rpartition(" ")[2]) for line in lines if not line.startswith("#")}
 
     async def is_caught_up() -> bool:
-        found = await told(leader)
+        found = await scrape(leader)
         return all(
             found.get(f'trimaran_peer_behind_entries{{peer="{name}"}}') == 0 for name in cluster.nodes if name != leader
         )
 
     async def is_probed() -> bool:
         lags = 'trimaran_event_loop_lag_seconds_count{process="'
-        found = [await told(name) for name in cluster.nodes]
+        found = [await scrape(name) for name in cluster.nodes]
         return all(each[f'{lags}{process}"}}'] > 0 for each in found for process in ("shard-0", "gateway-0"))
 
     await eventually(is_caught_up, "the leader says that the others have everything")
     await eventually(is_probed, "every process has measured its loop")
     # Each send waited for a sync on the leader and on one follower. The other follower may sync several at once.
-    syncs = {name: (await told(name))["trimaran_commit_seconds_count"] for name in cluster.nodes}
+    syncs = {name: (await scrape(name))["trimaran_commit_seconds_count"] for name in cluster.nodes}
     assert syncs.pop(leader) >= 5
     assert sum(syncs.values()) >= 5
     assert min(syncs.values()) >= 1
     for name in cluster.nodes:
-        found = await told(name)
+        found = await scrape(name)
         assert found["trimaran_replica_up"] == found["trimaran_ready"] == found["trimaran_has_leader"] == 1
         assert found["trimaran_leader"] == (name == leader)
         assert found[f'trimaran_role{{role="{"leader" if name == leader else "follower"}"}}'] == 1
@@ -300,7 +300,7 @@ async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
         for process in ("shard-0", "gateway-0"):
             assert found[f'trimaran_process_resident_bytes{{process="{process}"}}'] > 2**20
     sent = 'trimaran_http_requests_total{gateway="gateway-0",route="POST /v1/queues/{queue}/messages",status="201"}'
-    assert (await told("n1"))[sent] == 5
+    assert (await scrape("n1"))[sent] == 5
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
