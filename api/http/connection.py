@@ -23,6 +23,7 @@ from aiohttp.web_protocol import RequestHandler
 from trimaran.api.http.aiohttp_internals import check_private_names
 from trimaran.api.http.encoder import WRITE_BYTES, ChunkedJson, SmallWrites
 from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
+from trimaran.api.http.hot_batches import Batch
 from trimaran.api.http.hot_path import Shortcut, is_exactly, raw_response
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.meter import ABANDONED
@@ -81,7 +82,7 @@ class Connection(RequestHandler):
         *("_address", "_encrypted", "_has_large_buffers", "_remote", "_server"),
         *("_head_timeout_s", "_head_timer", "_write_timeout_s", "_write_timer"),
         *("_unchecked_bytes", "_unread_bytes", "reservation"),
-        *("_hot_task", "_is_parser_idle", "_last_data", "_pending_data"),
+        *("_batch", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data"),
         *("_body", "_handler_task", "_is_half_closed", "_is_responding", "_received_s", "_response_count"),
         "_successor",
     )
@@ -108,6 +109,8 @@ class Connection(RequestHandler):
         self._successor: asyncio.Protocol | None = None
         """The protocol that gets all events after an upgrade. This object then only counts the connection."""
         self._hot_task: asyncio.Task[None] | None = None
+        self._batch: Batch | None = None
+        """The batch that holds the hot-path request. `_hot_task` then serves other connections too."""
         self._head_timer: asyncio.TimerHandle | None = None
         self._write_timer: asyncio.TimerHandle | None = None
 
@@ -151,9 +154,7 @@ class Connection(RequestHandler):
             return
         may_bypass = self._is_parser_idle and not (self._paused or self._close or self._force_close)
         if may_bypass and (known := self._server.shortcuts.find(self._remote, data)) is not None:
-            _cancel(self._head_timer)
-            self._head_timer = None
-            self._hot_task = self._loop.create_task(self._take_shortcut(*known))
+            self._enter_hot_path(*known)
             return
         is_idle = (
             self._waiter is not None
@@ -216,37 +217,59 @@ class Connection(RequestHandler):
             self._unread_bytes = size
         return is_reserved
 
-    async def _take_shortcut(self, shortcut: Shortcut, key: str, body: bytes) -> None:
-        """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all other requests."""
-        server, started_s, status = self._server, time.monotonic(), ABANDONED
-        self._request_in_progress = True
+    def _enter_hot_path(self, shortcut: Shortcut, key: str, body: bytes) -> None:
+        _cancel(self._head_timer)
+        self._head_timer, self._request_in_progress = None, True
+        if shortcut.account:
+            self.reservation.transfer_to(shortcut.account)
+        if key or shortcut.batching is None:
+            self.start_alone(shortcut, key, body, time.monotonic())
+        else:
+            self._batch = self._server.batches.add(shortcut, self, body)
+            self._hot_task = self._batch.task
+
+    def start_alone(self, shortcut: Shortcut, key: str, body: bytes, started_s: float) -> None:
+        """Serve a hot-path request in a task of its own."""
+        self._batch, self._hot_task = None, self._loop.create_task(self.serve_alone(shortcut, key, body, started_s))
+
+    async def serve_alone(self, shortcut: Shortcut, key: str, body: bytes, started_s: float) -> None:
+        """Serve a hot-path request, and count it as `api.http.meter.measure` counts all other requests."""
+        self._batch, status = None, ABANDONED
+        result: bytes | ChunkedJson | web.Response
         try:
             if time_slice.is_used_up():
                 await time_slice.wait_for_next()
-            if shortcut.account:
-                self.reservation.transfer_to(shortcut.account)
-            try:
-                encoded = encode(await shortcut.serve(key, body, self.reservation), shortcut.media_type)
-            except Exception as error:
-                refusal = self._refuse(to_problem(error, shortcut.message.method))
-                status = refusal.status
-                await self._respond(shortcut, refusal)
-                return
+            result = encode(await shortcut.serve(key, body, self.reservation), shortcut.media_type)
             status = shortcut.status
-            if type(encoded) is not bytes or len(encoded) > UNCOUNTED_BYTES or server.drain.begun.is_set():
-                headers = RESPONSE_HEADERS[shortcut.media_type]
-                await self._respond(shortcut, web.Response(status=status, body=encoded, headers=headers))
-            elif self.transport is not None and not self.transport.is_closing():
-                self.transport.write(raw_response(shortcut, encoded))
-                self.reservation.end()
         except asyncio.CancelledError:
-            pass  # the connection is lost; a task that stored the error would form a reference cycle with it
-        except Exception as error:  # an unhandled exception in a task would terminate the gateway
-            _log.error("failed to send a response", exc_info=error)
-            self.force_close()
+            return  # the connection is lost; a task that stored the error would form a reference cycle with it
+        except Exception as error:
+            result = self._refuse(to_problem(error, shortcut.message.method))
+            status = result.status
         finally:
-            server.meter.record_request(shortcut.route, status, time.monotonic() - started_s)
+            self._server.meter.record_request(shortcut.route, status, time.monotonic() - started_s)
+        self.respond(shortcut, result)
+
+    def respond(self, shortcut: Shortcut, result: bytes | ChunkedJson | web.Response) -> None:
+        """End a hot-path request with its encoded document, or with an error response.
+
+        A response that may have to wait for the client gets a task of its own, so that it cannot delay a batch.
+        """
+        self._batch = None
+        if self.transport is None or self.transport.is_closing():
             self._leave_hot_path()
+        elif type(result) is bytes and len(result) <= UNCOUNTED_BYTES and not self._server.drain.begun.is_set():
+            try:
+                self.transport.write(raw_response(shortcut, result))
+            except Exception as error:
+                self._close_after(error)
+            self.reservation.end()
+            self._leave_hot_path()
+        else:
+            if not isinstance(result, web.Response):
+                headers = RESPONSE_HEADERS[shortcut.media_type]
+                result = web.Response(status=shortcut.status, body=result, headers=headers)
+            self._hot_task = self._loop.create_task(self._respond_through_aiohttp(shortcut, result))
 
     def _refuse(self, problem: Problem) -> web.Response:
         """Count a refusal and return its response. Callers must not keep the problem: that would form a reference
@@ -255,15 +278,26 @@ class Connection(RequestHandler):
         self._server.meter.record_refusal(problem.slug)
         return problem.response()
 
-    async def _respond(self, shortcut: Shortcut, response: web.Response) -> None:
-        """Send an error, a large response or a closing response through aiohttp."""
+    async def _respond_through_aiohttp(self, shortcut: Shortcut, response: web.Response) -> None:
+        """Send an error, a large response or a closing response."""
         if self._request_factory is None or self._hot_task is None:  # the connection is lost
             return
-        writer = StreamWriter(self, self._loop)
-        request = self._request_factory(shortcut.message, EMPTY_PAYLOAD, self, writer, self._hot_task)
-        sent, is_lost = await self.finish_response(request, response, None)
-        if is_lost or not sent.keep_alive:
-            self.force_close()
+        try:
+            writer = StreamWriter(self, self._loop)
+            request = self._request_factory(shortcut.message, EMPTY_PAYLOAD, self, writer, self._hot_task)
+            sent, is_lost = await self.finish_response(request, response, None)
+            if is_lost or not sent.keep_alive:
+                self.force_close()
+        except asyncio.CancelledError:
+            return  # as in `serve_alone`
+        except Exception as error:
+            self._close_after(error)
+        self._leave_hot_path()
+
+    def _close_after(self, error: Exception) -> None:
+        """Close the connection if a response cannot be sent. An unhandled exception would terminate the gateway."""
+        _log.error("failed to send a response", exc_info=error)
+        self.force_close()
 
     def _leave_hot_path(self) -> None:
         """Do aiohttp's bookkeeping for a finished request, and process the data that has arrived meanwhile."""
@@ -413,13 +447,17 @@ class Connection(RequestHandler):
         """Cancel the timers and the hot-path request, and release the connection's reservations."""
         _cancel(self._head_timer)
         _cancel(self._write_timer)
-        if self._hot_task is not None:
+        if self._batch is not None:
+            self._batch.abandon(self)
+        elif self._hot_task is not None:
             self._hot_task.cancel()
-            self._hot_task = None
         if self._successor is not None:
             successor, self._successor = self._successor, None
             successor.connection_lost(None)
         super().connection_lost(exc)
+        if self._hot_task is not None:
+            self._batch = None
+            self._leave_hot_path()
         self._messages.clear()  # they refer to this connection, and only the garbage collector would free the cycle
         self._body = EMPTY_PAYLOAD
         self._last_data = self._pending_data = b""

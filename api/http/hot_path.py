@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Protocol
+from typing import Any, Protocol
 
 from aiohttp import web
 from aiohttp.helpers import rfc822_formatted_time
@@ -32,6 +32,19 @@ _Head = tuple[str, bytes, bytes, bytes]
 """The client's address, and the parts of a head before, between and after the Content-Length and the key."""
 
 
+class Batching(Protocol):
+    """Serves several requests as one. A request consists of items, such as messages."""
+
+    def items(self, body: bytes) -> Sequence[Any] | None:
+        """Return the items of a request, or None if it must run alone."""
+
+    async def execute(self, items: list[Any], reservation: Reservation) -> list[Any]:
+        """Return a result for each item. Raises `Problem` only if nothing has changed."""
+
+    def document(self, results: list[Any]) -> object:
+        """Return the response document of a request with these results."""
+
+
 class Shortcut(Protocol):
     """The cached meaning of a request head: the caller and the route."""
 
@@ -42,6 +55,8 @@ class Shortcut(Protocol):
     status: int
     media_type: str
     """Status and media type of a successful response."""
+    batching: Batching | None
+    """How requests without an Idempotency-Key are combined (`api.http.hot_batches`); None if they are not."""
 
     def is_current(self) -> bool:
         """Whether the shortcut is still valid. A change of access keys or quotas invalidates it."""

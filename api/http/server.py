@@ -14,6 +14,7 @@ from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.connection import Connection
 from trimaran.api.http.drain import Drain
+from trimaran.api.http.hot_batches import Batches
 from trimaran.api.http.hot_path import Shortcuts
 from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.meter import Meter
@@ -42,7 +43,7 @@ class GuardedServer(web.Server):
         **options: Any,
     ) -> None:
         super().__init__(plain.request_handler, request_factory=plain.request_factory, **options)
-        self.shortcuts = shortcuts
+        self.shortcuts, self.batches = shortcuts, Batches(meter)
         self.settings, self.drain, self.meter = settings, drain, meter
         self.budget = MemoryBudget(settings.in_flight_bytes_max)
         self.clients: set[RequestHandler] = set()

@@ -10,12 +10,12 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.fields import Duplicate, Id, Time
-from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
-from trimaran.api.http.request import queue_name, read_either, respond, too_large
+from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
+from trimaran.api.http.request import JSON, parse, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.cloud_events import EVENT_TYPES, is_event, read_events
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
-from trimaran.api.native.message_options import read_runs
+from trimaran.api.native.message_options import has_options, read_runs
 from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
 from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
@@ -102,6 +102,23 @@ def batch_of(params: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | Packed
             "$.messages", "cannot be combined with the fields of a single message", "Put every message into the list."
         )
     return params.messages, BATCH_PLACE
+
+
+def plain_messages(body: bytes, form: str) -> Sequence[MessageIn | PackedMessageIn] | None:
+    """Return the messages of a request that may be combined with others, or None if it must run alone.
+
+    It must if a message has options. So must an invalid request, which then fails again with its own error.
+    """
+    try:
+        messages, _ = batch_of(parse_send(body, form))
+    except Problem:
+        return None
+    return None if any(map(has_options, messages)) else messages
+
+
+def parse_send(body: bytes, form: str) -> SendIn | PackedSendIn:
+    """Decode the body of a send. Raises `Problem`."""
+    return parse(body, SendIn) if form == JSON else parse(body, PackedSendIn, form)
 
 
 async def encode_batch(

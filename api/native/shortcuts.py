@@ -6,15 +6,17 @@ calls.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from functools import partial
+from typing import Any
 
 from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.access.submitter import CLIENT, Submitter
 from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.hot_path import Batching
 from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import route_of
@@ -30,6 +32,7 @@ _PER_REQUEST_HEADERS = (TRACEPARENT, "ce-specversion")
 
 class _Shortcut:
     status = 200
+    batching: Batching | None = None
 
     def __init__(self, request: web.Request) -> None:
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
@@ -53,9 +56,29 @@ class _Shortcut:
 class _Send(_Shortcut):
     status = 201
 
+    def __init__(self, request: web.Request) -> None:
+        super().__init__(request)
+        if request[GRANT].throttle is None:  # a rate quota counts each request
+            self.batching = _SendBatching(self._submitter, self._queue, self._form)
+
     def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
-        params = parse(body, send.SendIn) if self._form == JSON else parse(body, send.PackedSendIn, MSGPACK)
+        params = send.parse_send(body, self._form)
         return send.send(self._submit(key, body, reservation), self._queue, *send.batch_of(params))
+
+
+class _SendBatching:
+    def __init__(self, submitter: Submitter, queue: str, form: str) -> None:
+        self._submitter, self._queue, self._form = submitter, queue, form
+
+    def items(self, body: bytes) -> Sequence[Any] | None:
+        return send.plain_messages(body, self._form)
+
+    async def execute(self, items: list[Any], reservation: Reservation) -> list[Any]:
+        submit = partial(submit_with, self._submitter, reservation, None)
+        return (await send.send(submit, self._queue, items, "$")).messages
+
+    def document(self, results: list[Any]) -> object:
+        return send.SentOut(results)
 
 
 class _Receive(_Shortcut):

@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.problem import Problem
-from trimaran.api.http.request import JSON, parse
+from trimaran.api.http.request import parse
 from trimaran.api.native import send, settle
-from trimaran.api.native.message_options import has_options
 from trimaran.api.native.submit import Submit, submit_with
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
@@ -43,7 +42,7 @@ class Batch(ABC):
         caller.start(self._run())
 
     @abstractmethod
-    def _items(self, body: bytes, form: str) -> list[Any] | None:
+    def _items(self, body: bytes, form: str) -> Sequence[Any] | None:
         """Return a frame's messages or receipts, or None if it must run alone. Raises `Problem`."""
 
     @abstractmethod
@@ -112,10 +111,8 @@ class Batch(ABC):
 class _Sends(Batch):
     frame_type = frames.Send
 
-    def _items(self, body: bytes, form: str) -> list[Any] | None:
-        params = parse(body, send.SendIn) if form == JSON else parse(body, send.PackedSendIn, form)
-        messages = list(send.batch_of(params)[0])
-        return None if any(map(has_options, messages)) else messages
+    def _items(self, body: bytes, form: str) -> Sequence[Any] | None:
+        return send.plain_messages(body, form)
 
     async def _execute(self, submit: Submit, items: list[Any]) -> list[Any]:
         return (await send.send(submit, self._queue, items, "$")).messages
@@ -127,7 +124,7 @@ class _Sends(Batch):
 class _Acks(Batch):
     frame_type = frames.Ack
 
-    def _items(self, body: bytes, form: str) -> list[Any] | None:
+    def _items(self, body: bytes, form: str) -> Sequence[Any] | None:
         params = parse(body, settle.AckIn, form)
         return None if params.notes else params.receipts
 

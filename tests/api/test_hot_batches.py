@@ -1,0 +1,303 @@
+"""Sends that take the hot path together share one operation, and each gets the response that it would get alone."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from math import inf
+from random import Random
+from types import FrameType
+
+import msgspec
+import pytest
+
+from tests.api.fake_client import Gateway, gateway, unknown
+from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.test_hot_path import ADMIN, OTHER, SEND, request
+from tests.api.test_hot_path_fuzzed import PASSES, WISHES, Wire
+from tests.api.validated_requests import JSON, MSGPACK, ask
+from trimaran.api.access import key_cache
+from trimaran.api.access.request_rates import Throttle
+from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
+from trimaran.api.http.meter import ABANDONED
+from trimaran.cluster.client.merging import MERGED_MESSAGES_MAX
+from trimaran.cluster.runtime import time_slices
+from trimaran.storage.operations.access_keys import RevokeAccessKey
+
+PATH, ROUTE = "/v1/queues/jobs/messages", "POST /v1/queues/{queue}/messages"
+
+
+@pytest.fixture(autouse=True)
+def endless_time_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a slow machine, a gateway would otherwise need more event-loop iterations than `idle` allows."""
+    monkeypatch.setattr(time_slices, "SLICE_S", inf)
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Gateway]:
+    async with gateway() as opened:
+        await ask(opened, "PUT", "/v1/queues/jobs", {})
+        await learn(opened, SEND())
+        yield opened
+
+
+def sending(document: object, *headers: str) -> bytes:
+    return request(PATH, msgspec.json.encode(document), *headers)
+
+
+async def learn(node: Gateway, asked: bytes, **headers: str) -> None:
+    """Give the request's head a shortcut, and remove the traces of that request."""
+    assert statuses(await together(node, [asked])) == [201]
+    await ask(node, "POST", "/v1/queues/jobs/purge", {}, **headers)
+    node.client.asked.clear()
+
+
+async def idle() -> None:
+    for _ in range(PASSES):
+        await asyncio.sleep(0)
+
+
+async def arrive(node: Gateway, asked: list[bytes], before_start: Callable[[list[Wire]], object] = len) -> list[Wire]:
+    """Deliver each request on a connection of its own, all in one event-loop iteration."""
+    wires = [Wire(node, "127.0.0.1") for _ in asked]
+    await idle()
+    for wire, each in zip(wires, asked, strict=True):
+        wire.protocol.data_received(each)
+    before_start(wires)
+    await idle()
+    return wires
+
+
+async def together(node: Gateway, asked: list[bytes]) -> list[Wire]:
+    wires = await arrive(node, asked)
+    for wire in wires:
+        wire.close()
+    await idle()
+    return wires
+
+
+def statuses(wires: list[Wire]) -> list[int]:
+    return [int(wire._written[9:12] or 0) for wire in wires]
+
+
+def document(wire: Wire) -> dict:
+    head, _, body = wire._written.partition(b"\r\n\r\n")
+    return (msgspec.msgpack if MSGPACK.encode() in head else msgspec.json).decode(body)
+
+
+def operation_sizes(node: Gateway) -> list[int]:
+    return [operation.count for operation in node.client.asked]
+
+
+async def stored(node: Gateway) -> dict[int, str]:
+    listed = await ask(node, "GET", f"{PATH}?limit=1000")
+    return {message["message_id"]: message["body"] for message in listed["messages"]}
+
+
+async def confirmed_bodies(node: Gateway, wires: list[Wire]) -> list[list[str]]:
+    """Return, for each response, the stored bodies of its message ids. There must be no other messages."""
+    bodies = await stored(node)
+    found = [[bodies.pop(each["message_id"]) for each in document(wire).get("messages", [])] for wire in wires]
+    assert not bodies
+    return found
+
+
+def hold_operations(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
+    """Make the cluster respond only once the returned event is set."""
+    released, submit = asyncio.Event(), node.client.submit
+
+    async def held(*arguments, **options):
+        await released.wait()
+        return await submit(*arguments, **options)
+
+    monkeypatch.setattr(node.client, "submit", held)
+    return released
+
+
+async def test_hot_batch_gives_each_request_the_ids_of_its_own_messages(node: Gateway) -> None:
+    bodies = [[""], ["a", "", "c"], ["\0"], ["x" * (UNCOUNTED_BYTES - len('{"messages":[{"body":""}]}'))]]
+    wires = await together(node, [sending({"messages": [{"body": body} for body in each]}) for each in bodies])
+    assert operation_sizes(node) == [6]
+    assert await confirmed_bodies(node, wires) == bodies
+    assert node._server.meter.read(0).requests[ROUTE] == {201: 1 + len(bodies)}
+
+
+async def test_hot_batch_leaves_out_requests_that_must_run_alone(node: Gateway) -> None:
+    await learn(node, SEND("Idempotency-Key: first"))
+    special = [sending({"body": "late", "delay_ms": 9000}), sending({"bod": 1}), SEND("Idempotency-Key: k")]
+    wires = await together(node, [sending({"body": "a"}), *special, SEND("Idempotency-Key: k"), sending({"body": "b"})])
+    assert statuses(wires) == [201, 201, 400, 201, 201, 201]
+    assert document(wires[3]) == document(wires[4])
+    assert await confirmed_bodies(node, wires[:4] + wires[5:]) == [["a"], ["late"], [], ["x"], ["b"]]
+    assert (await ask(node, "GET", "/v1/queues/jobs"))["delayed"] == 1
+
+
+@pytest.mark.parametrize(
+    ("invalid", "status", "field"),
+    [
+        ({"body": "too long"}, 413, "$.body"),
+        ({"body": "b", "attributes": {"": 1}}, 400, "$.attributes"),
+        ({}, 400, "$.body"),
+    ],
+)
+async def test_hot_batch_refuses_only_the_invalid_request(
+    node: Gateway, invalid: dict, status: int, field: str
+) -> None:
+    await ask(node, "PATCH", "/v1/queues/jobs", {"body_bytes_max": 4})
+    wires = await together(node, [sending({"body": "a"}), sending(invalid), sending({"body": "c"})])
+    assert statuses(wires) == [201, status, 201]
+    assert document(wires[1])["field"] == field
+    assert await confirmed_bodies(node, wires) == [["a"], [], ["c"]]
+
+
+async def test_hot_batch_fills_a_bounded_queue_exactly(node: Gateway) -> None:
+    await ask(node, "PATCH", "/v1/queues/jobs", {"messages_max": 3})
+    wires = await together(node, [sending({"body": letter}) for letter in "abcde"])
+    assert await confirmed_bodies(node, wires) == [["a"], ["b"], ["c"], [], []]
+
+
+async def test_hot_batch_with_an_unknown_outcome_is_not_repeated(node: Gateway) -> None:
+    node.client.fails_with = unknown()
+    wires = await together(node, [SEND()] * 3)
+    assert operation_sizes(node) == [3]
+    assert [(document(wire)["status"], document(wire)["outcome"]) for wire in wires] == [(503, "unknown")] * 3
+    counted = node._server.meter.read(0)
+    assert (counted.requests[ROUTE], counted.refusals) == ({201: 1, 503: 3}, {"cluster-trouble": 3})
+
+
+async def test_hot_batch_is_bounded_in_requests(node: Gateway) -> None:
+    wires = await together(node, [SEND()] * (MERGED_MESSAGES_MAX + 2))
+    assert operation_sizes(node) == [MERGED_MESSAGES_MAX, 2]
+    assert set(statuses(wires)) == {201}
+
+
+async def test_hot_batch_is_bounded_in_bytes(node: Gateway) -> None:
+    fitting = INLINE_BYTES // 8000
+    await together(node, [sending({"body": "x" * 8000})] * (fitting + 2))
+    assert operation_sizes(node) == [fitting, 2]
+
+
+async def test_hot_batch_is_bounded_in_messages_and_sends_large_responses(node: Gateway) -> None:
+    bodies = [[f"{number}"] * count for number, count in enumerate((200, 57, 56))]
+    wires = await together(node, [sending({"messages": [{"body": body} for body in each]}) for each in bodies])
+    assert operation_sizes(node) == [256, 57]
+    assert len(wires[0]._written) > UNCOUNTED_BYTES
+    assert await confirmed_bodies(node, wires) == bodies
+    assert node.budget.held == 0
+
+
+async def test_hot_batch_omits_a_request_whose_connection_is_already_lost(node: Gateway) -> None:
+    asked = [sending({"body": letter}) for letter in "abc"]
+    wires = await arrive(node, asked, lambda wires: wires[0].protocol.connection_lost(None))
+    assert await confirmed_bodies(node, wires[1:]) == [["b"], ["c"]]
+
+
+async def test_hot_batch_outlives_a_lost_connection(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    released = hold_operations(node, monkeypatch)
+    wires = await arrive(node, [sending({"body": letter}) for letter in "abc"])
+    wires[0].close()
+    await idle()
+    released.set()
+    await idle()
+    bodies = await stored(node)
+    assert [bodies[document(wire)["messages"][0]["message_id"]] for wire in wires[1:]] == ["b", "c"]
+    assert node._server.meter.read(0).requests[ROUTE] == {201: 3, ABANDONED: 1}
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_hot_batch_is_cancelled_with_its_last_connection(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    """Otherwise clients that give up during an outage would leave their bodies in memory."""
+    released = hold_operations(node, monkeypatch)
+    gc.disable()
+    try:
+        wires = await together(node, [SEND()] * count)
+        released.set()
+        await idle()
+        assert node.client.asked == []
+        assert [each for each in gc.get_referrers(wires[0].protocol) if isinstance(each, FrameType)] == []
+    finally:
+        gc.enable()
+    assert node._server.meter.read(0).requests[ROUTE] == {201: 1, ABANDONED: count}
+    assert not any(wire.protocol._request_in_progress for wire in wires), "a shutdown would wait for them"
+
+
+async def test_hot_batch_that_is_cancelled_before_its_start_takes_no_later_request(node: Gateway) -> None:
+    await arrive(node, [SEND()], lambda wires: wires[0].protocol.connection_lost(None))
+    assert statuses(await together(node, [SEND()] * 2)) == [201, 201]
+
+
+async def test_hot_batch_keeps_the_order_of_pipelined_requests(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    released = hold_operations(node, monkeypatch)
+    wires = await arrive(node, [sending({"body": letter}) for letter in "ab"])
+    for wire, letter in zip(wires, "cd", strict=True):
+        wire.protocol.data_received(sending({"body": letter}))
+    released.set()
+    await idle()
+    assert [wire._written.count(b"201 Created") for wire in wires] == [2, 2]
+    assert list((await stored(node)).values()) == list("abcd")
+
+
+async def test_hot_batch_does_not_wait_for_a_client_that_does_not_read(node: Gateway) -> None:
+    node.client.fails_with = unknown()
+    wires = await arrive(node, [SEND()] * 3, lambda wires: wires[1].protocol.pause_writing())
+    assert [not wire.protocol._request_in_progress for wire in wires] == [True, False, True]
+    assert statuses(wires) == [503] * 3
+    for wire in wires:
+        wire.close()
+
+
+async def test_hot_batch_closes_its_connections_during_shutdown(node: Gateway) -> None:
+    wires = await arrive(node, [SEND()] * 2, lambda _: node.drain.begin())
+    assert operation_sizes(node) == [2]
+    assert statuses(wires) == [201, 201]
+    assert all(b"Connection: close" in wire._written and wire.is_closing() for wire in wires)
+
+
+async def test_hot_batch_respects_access_keys_and_rate_quotas(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_cache, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
+    async with keyed_gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        for key_id in (ADMIN, OTHER):
+            make_key(node, key_id, "secret", "admin")
+        admin = {"Authorization": basic(ADMIN, "secret")}
+        asked = SEND(f"Authorization: {basic(OTHER, 'secret')}")
+        await learn(node, asked, **admin)
+        assert statuses(await together(node, [asked, SEND(), asked])) == [201, 401, 201]
+        assert operation_sizes(node) == [2]
+        await ask(node, "PUT", "/v1/quotas/jobs", {"requests_per_s": 4}, **admin)
+        assert statuses(await together(node, [asked])) == [201]
+        assert statuses(await together(node, [asked] * 5)) == [201, 201, 201, 429, 429]
+        node.client._apply(RevokeAccessKey(OTHER))
+        assert statuses(await together(node, [asked])) == [401]
+
+
+@pytest.mark.parametrize("form", [JSON, MSGPACK])
+@pytest.mark.parametrize(
+    "settings", [{}, {"fifo": True}, {"body_bytes_max": 100}, {"dedup_by": "content", "dedup_window_ms": 60_000}]
+)
+async def test_hot_batch_responds_like_requests_in_turn(form: str, settings: dict) -> None:
+    rng, codec = Random(f"{form}{settings}"), msgspec.json if form == JSON else msgspec.msgpack
+    grouped = {"body": "first", "group": "g"}
+
+    def encoded(document: object) -> bytes:
+        return request(PATH, codec.encode(document)).replace(JSON.encode(), form.encode())
+
+    def without_ids(wire: Wire) -> tuple[object, int]:
+        found = document(wire)
+        return len(found["messages"]) if "messages" in found else found, statuses([wire])[0]
+
+    async with gateway() as batched, gateway() as in_turn:
+        for node in (batched, in_turn):
+            await ask(node, "PUT", "/v1/queues/jobs", settings)
+            await learn(node, encoded(grouped))
+        for _ in range(10):
+            choices = [*WISHES["messages"], grouped, {"body": ""}, {"messages": []}, [], {"body_json": [1]}]
+            asked = [encoded(rng.choice(choices)) for _ in range(8)]
+            expected = [without_ids((await together(in_turn, [each]))[0]) for each in asked]
+            assert list(map(without_ids, await together(batched, asked))) == expected
+        assert sorted((await stored(batched)).values()) == sorted((await stored(in_turn)).values())
