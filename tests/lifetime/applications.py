@@ -88,6 +88,25 @@ class Deduplicating(Application):
         await queue.send([{"dedup_id": name, "group": name}])
 
 
+class Concurrent(Application):
+    """Sends on many connections at once and without idempotency keys, so that a gateway combines the requests."""
+
+    async def step(self) -> None:
+        (queue,), rng = self.queues, self.rng
+        bodies = ("" if self.client.sends_empty_bodies else "x", b"\0", rng.randbytes(4 * KIB))
+        contents = [Content(rng.choice(bodies), {TAG: rng.randbytes(8).hex()}) for _ in range(12)]
+        messages = list(map(queue.message, contents))
+        results = await self.client.send_concurrently(f"{queue.path}/messages", contents)
+        for message, result in zip(messages, results, strict=True):
+            message.is_uncertain = result == "unknown"
+            queue.model.arriving += [] if result == "not_done" else [message]
+        await queue.identify_arrivals()
+        for message, result in zip(messages, results, strict=True):
+            if isinstance(result, int) and queue.model.messages.get(result) is not message:
+                raise Violation(f"queue {queue.name}: lost: {message.content} is not stored under its id {result}")
+        await queue.consume()
+
+
 class Publisher(Application):
     """Publishes to a topic, so that the messages of two queues share their bodies and leave at different times."""
 
@@ -365,6 +384,7 @@ def all_applications(client: Client, seed: str) -> list[Application]:
         Worker(queue("tenants", fair=True, group_concurrency_max=100), grouped),
         Worker(queue("limited", **limits), timed),
         Deduplicating(client, rng("payments"), queue("payments", dedup_window_ms=2 * DAY_MS)),
+        Concurrent(client, rng("clicks"), queue("clicks")),
         Publisher(client, rng("news"), queue("news-archive"), queue("news-feed", SQS_RETENTION_DAYS)),
         Failing(client, rng("mail"), *dead_letters),
         Relaying(client, rng("invoices"), queue("invoices.fifo", fifo=True)),

@@ -91,6 +91,22 @@ class Client:
                 raise Violation(f"{method} {path} keeps failing on {machine.name}, but doctor is silent: {response}")
             await asyncio.sleep(POLL_S)
 
+    async def send_concurrently(self, path: str, contents: list[Content]) -> list[int | str]:
+        """Send each content once to one node, without an idempotency key. Return its id, `unknown` or `not_done`."""
+        machine, protocol = random.choice(self.site.members or [None]), random.choice(list(CODECS))
+
+        async def attempt(content: Content) -> int | str:
+            status, response = await self._by_http(machine, "POST", path, encode(content, protocol), protocol, {})
+            if status == 201:
+                self.requests[protocol] += 1
+                return response["messages"][0]["message_id"]
+            if status not in (0, 503) and not (status == 507 and self.site.are_disks_full):
+                raise Violation(f"POST {path} on {machine.name} returned {status}: {response}")
+            # At earlier levels, a delayed copy of a refused operation could still take effect.
+            return response.get("outcome", "not_done") if status and self.site.has_newest_features else "unknown"
+
+        return await asyncio.gather(*map(attempt, contents)) if machine else ["not_done"] * len(contents)
+
     async def _by_http(
         self, machine: Machine, method: str, path: str, document: Any, protocol: str, headers: dict[str, str]
     ) -> tuple[int, Any]:
