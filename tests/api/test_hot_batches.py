@@ -26,6 +26,7 @@ from trimaran.api.http.meter import ABANDONED
 from trimaran.cluster.client.merging import MERGED_MESSAGES_MAX
 from trimaran.cluster.runtime import time_slices
 from trimaran.storage.operations.access_keys import RevokeAccessKey
+from trimaran.storage.operations.send import Send
 
 PATH, ROUTE = "/v1/queues/jobs/messages", "POST /v1/queues/{queue}/messages"
 
@@ -130,6 +131,7 @@ async def test_hot_batch_leaves_out_requests_that_must_run_alone(node: Gateway) 
     special = [sending({"body": "late", "delay_ms": 9000}), sending({"bod": 1}), SEND("Idempotency-Key: k")]
     wires = await together(node, [sending({"body": "a"}), *special, SEND("Idempotency-Key: k"), sending({"body": "b"})])
     assert statuses(wires) == [201, 201, 400, 201, 201, 201]
+    assert [operation.count for operation in node.client.asked if type(operation) is Send] == [2, 1]
     assert document(wires[3]) == document(wires[4])
     assert await confirmed_bodies(node, wires[:4] + wires[5:]) == [["a"], ["late"], [], ["x"], ["b"]]
     assert (await ask(node, "GET", "/v1/queues/jobs"))["delayed"] == 1
