@@ -3,6 +3,9 @@
 A batch has one task and submits one operation, so each of its requests costs little more than its body and its
 response. A refused batch has had no effect, and one request may be the cause, so its requests then run alone.
 `api.stream.batches` does the same for the frames of streams.
+
+A batch stays small enough for a merge queue (`cluster.client.merging`), where it waits while the leader does not
+respond. If it times out there, its clients get `not_done`, and can retry although they have no idempotency key.
 """
 
 from __future__ import annotations
@@ -14,18 +17,17 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
-from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.encoder import ChunkedJson
 from trimaran.api.http.hot_path import Shortcut
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.meter import ABANDONED, Meter
 from trimaran.api.http.problem import Problem, to_problem
 from trimaran.api.http.request import encode
-from trimaran.cluster.client.merging import MERGED_MESSAGES_MAX
+from trimaran.cluster.client.merging import REQUEST_BYTES_MAX, REQUEST_MESSAGES_MAX
 from trimaran.cluster.runtime.time_slices import time_slice
 
-BATCH_BYTES = INLINE_BYTES - UNCOUNTED_BYTES
-"""Size at which a batch is full. Its bodies are decoded without yielding, so they must stay within `INLINE_BYTES`."""
+BATCH_BYTES = REQUEST_BYTES_MAX - 2 * UNCOUNTED_BYTES
+"""Size at which a batch is full. It leaves space for the last request, and for the overhead of the stored form."""
 
 
 class Client(Protocol):
@@ -58,7 +60,7 @@ class Batch:
         """Add the request of a connection."""
         self._bodies[client] = body
         self._size += len(body)
-        if len(self._bodies) >= MERGED_MESSAGES_MAX or self._size >= BATCH_BYTES:
+        if len(self._bodies) >= REQUEST_MESSAGES_MAX or self._size >= BATCH_BYTES:
             self._close()
 
     def abandon(self, client: Client) -> None:
@@ -97,7 +99,7 @@ class Batch:
         places: dict[Client, slice] = {}
         for client, body in self._bodies.items():
             own = batching.items(body)
-            if own is not None and len(items) + len(own) <= MERGED_MESSAGES_MAX:
+            if own is not None and len(items) + len(own) <= REQUEST_MESSAGES_MAX:
                 places[client] = slice(len(items), len(items) + len(own))
                 items += own
         self._start_alone([client for client in self._bodies if client not in places])

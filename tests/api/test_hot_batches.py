@@ -20,15 +20,15 @@ from tests.api.test_hot_path_fuzzed import PASSES, WISHES, Wire
 from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
-from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED
-from trimaran.cluster.client.merging import MERGED_MESSAGES_MAX
 from trimaran.cluster.runtime import time_slices
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 from trimaran.storage.operations.send import Send
 
 PATH, ROUTE = "/v1/queues/jobs/messages", "POST /v1/queues/{queue}/messages"
+LARGEST = UNCOUNTED_BYTES - len('{"body":""}')
+"""The largest message body that takes the hot path."""
 
 
 @pytest.fixture(autouse=True)
@@ -170,23 +170,31 @@ async def test_hot_batch_with_an_unknown_outcome_is_not_repeated(node: Gateway) 
     assert (counted.requests[ROUTE], counted.refusals) == ({201: 1, 503: 3}, {"cluster-trouble": 3})
 
 
-async def test_hot_batch_is_bounded_in_requests(node: Gateway) -> None:
-    wires = await together(node, [SEND()] * (MERGED_MESSAGES_MAX + 2))
-    assert operation_sizes(node) == [MERGED_MESSAGES_MAX, 2]
-    assert set(statuses(wires)) == {201}
+@pytest.mark.parametrize(
+    ("size", "expected"), [(0, [32, 32, 6]), (1024, [32, 32, 6]), (LARGEST, [6] * 11 + [4])], ids=str
+)
+async def test_hot_batch_fits_into_a_merge_queue(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, size: int, expected: list[int]
+) -> None:
+    """A larger operation would be sent at once during an outage, and its outcome would be unknown."""
+    submit, mergeable = node.client.submit, []
+
+    def checked(operation, block, **options):
+        mergeable.append(node.client._merging.can_merge(operation, block))
+        return submit(operation, block, **options)
+
+    monkeypatch.setattr(node.client, "submit", checked)
+    wires = await together(node, [sending({"body": "x" * size})] * 70)
+    assert operation_sizes(node) == expected
+    assert mergeable == [True] * len(expected)
+    assert statuses(wires) == [201] * 70
 
 
-async def test_hot_batch_is_bounded_in_bytes(node: Gateway) -> None:
-    fitting = INLINE_BYTES // 8000
-    await together(node, [sending({"body": "x" * 8000})] * (fitting + 2))
-    assert operation_sizes(node) == [fitting, 2]
-
-
-async def test_hot_batch_is_bounded_in_messages_and_sends_large_responses(node: Gateway) -> None:
-    bodies = [[f"{number}"] * count for number, count in enumerate((200, 57, 56))]
+async def test_hot_batch_leaves_out_requests_with_too_many_messages(node: Gateway) -> None:
+    bodies = [[f"{number}"] * count for number, count in enumerate((20, 13, 200, 12))]
     wires = await together(node, [sending({"messages": [{"body": body} for body in each]}) for each in bodies])
-    assert operation_sizes(node) == [256, 57]
-    assert len(wires[0]._written) > UNCOUNTED_BYTES
+    assert operation_sizes(node) == [32, 13, 200]
+    assert len(wires[2]._written) > UNCOUNTED_BYTES
     assert await confirmed_bodies(node, wires) == bodies
     assert node.budget.held == 0
 
