@@ -89,6 +89,19 @@ def configure_logging(log_format: str, level: str, **context: Any) -> None:
         cache_logger_on_first_use=True,
     )
     structlog.contextvars.bind_contextvars(**context)
+    logging.lastResort = _LibraryWarnings(logging.WARNING)
+
+
+class _LibraryWarnings(logging.Handler):
+    """Logs the records of libraries that use `logging`. Python's fallback would write them as bare text."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        log = structlog.get_logger()
+        try:
+            report = log.warning if record.levelno < logging.ERROR else log.error
+            report(record.getMessage(), logger=record.name, exc_info=record.exc_info)
+        except Exception:  # a handler must not raise into the library
+            self.handleError(record)
 
 
 class RateLimitedWarning:

@@ -7,6 +7,7 @@ import errno
 import gc
 import io
 import json
+import logging
 import socket
 import ssl
 import sys
@@ -31,6 +32,11 @@ class Unbuffered(io.StringIO):
         return len(text)
 
 
+@pytest.fixture(autouse=True)
+def restored_logging(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging, "lastResort", logging.lastResort)
+
+
 def test_log_line_is_a_single_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node's processes share stderr, so a line that is written in two parts could interleave with others."""
     monkeypatch.setattr(sys, "stderr", stderr := Unbuffered())
@@ -43,6 +49,23 @@ def test_log_line_is_a_single_write(monkeypatch: pytest.MonkeyPatch) -> None:
     (line,) = stderr.writes
     assert line.endswith("\n")
     assert json.loads(line)["event"] == "leader"
+
+
+def test_log_has_the_warnings_of_libraries_in_its_own_format(monkeypatch: pytest.MonkeyPatch) -> None:
+    """uvloop, for example, warns about writes to a closed TLS connection."""
+    monkeypatch.setattr(sys, "stderr", stderr := Unbuffered())
+    library = logging.Logger("library")  # it has no parent, and so none of pytest's handlers
+    try:
+        configure_logging("json", "debug", node="n1")
+        library.info("a detail")
+        library.warning("%d %% are closed", 100)
+        library.error("two\nlines", exc_info=ValueError("the cause"))
+    finally:
+        structlog.reset_defaults()
+        structlog.contextvars.clear_contextvars()
+    first, second = map(json.loads, stderr.writes)
+    assert first.items() >= {"event": "100 % are closed", "level": "warning", "logger": "library", "node": "n1"}.items()
+    assert (second["event"], second["level"], second["exception"]) == ("two\nlines", "error", "ValueError: the cause")
 
 
 def test_tls_write_to_a_lost_connection_does_not_end_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
