@@ -6,6 +6,7 @@ These tests use the code of `trimaran bench failover`, but do not measure time.
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -19,6 +20,8 @@ from trimaran.cli import main
 from trimaran.cli.loadgen import failover
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Fault, Findings
 from trimaran.cli.local_cluster import local_cluster, wait_until_ready
+from trimaran.cli.terminal.output import Exit
+from trimaran.cluster.runtime.process import python
 
 pytestmark = pytest.mark.processes
 
@@ -92,6 +95,21 @@ async def test_failover_after_leader_vanishes_fails_no_request(run: Run) -> None
 def test_failover_benchmark_refuses_two_ways_to_lose_a_leader(capsys: pytest.CaptureFixture[str]) -> None:
     assert main.run(["bench", "failover", "--planned", "--vanish", "--http-port", "0"]) == 2
     assert "give only one" in capsys.readouterr().err
+
+
+async def test_failover_benchmark_removes_its_data_after_sigterm(tmp_path: Path) -> None:
+    argv = python("trimaran.cli.main", "bench", "failover", "--http-port", str(first_port(3)))
+    process = await asyncio.create_subprocess_exec(*argv, env=os.environ | {"TMPDIR": str(tmp_path)})
+
+    async def has_started_nodes() -> bool:
+        return len(list(tmp_path.glob("*/*/log.json"))) == 3
+
+    try:
+        await eventually(has_started_nodes, "the benchmark has started its nodes")
+    finally:
+        process.terminate()
+        code = await process.wait()
+    assert (code, os.listdir(tmp_path)) == (Exit.INTERRUPTED, [])
 
 
 async def test_rolling_restart_under_load_fails_no_request(run: Run) -> None:

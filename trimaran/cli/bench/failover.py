@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import tempfile
 from collections.abc import Callable
 from functools import partial
@@ -97,7 +98,9 @@ def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[Loca
     import uvloop
 
     async def work() -> Findings:
-        nodes = local_cluster(NODES, data, http_port)
+        nodes, task = local_cluster(NODES, data, http_port), asyncio.current_task()
+        assert task is not None
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
         try:
             for node in nodes:
                 await node.start()
@@ -108,13 +111,16 @@ def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[Loca
             await asyncio.gather(*(node.kill() for node in nodes))
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(work())
+        try:
+            return runner.run(work())
+        except asyncio.CancelledError:
+            raise KeyboardInterrupt from None  # SIGTERM acts like Ctrl-C, so that a temporary directory is removed
 
 
 def show(found: Findings) -> None:
     """Print the results as tables."""
-    signal, target_ms = CASES[None if found.planned else found.fault or "killed"]
-    print_line(f"{len(found.rounds)} rounds: {signal} to the leader of three nodes on this machine, under load")
+    fault, target_ms = CASES[None if found.planned else found.fault or "killed"]
+    print_line(f"{len(found.rounds)} rounds: {fault} to the leader of three nodes on this machine, under load")
     what = {
         "first_ms": "until a write sent after the signal is acknowledged",
         "every_ms": "until each surviving gateway has acknowledged one",
