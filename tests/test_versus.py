@@ -5,6 +5,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from benchmarks.versus import __main__ as versus
 from benchmarks.versus import nats, rabbitmq, stream
 from benchmarks.versus.loads import LOADS, Figures
 from benchmarks.versus.report import BEGIN, END, Found, drawing, tables, write_into
@@ -43,6 +44,25 @@ def test_report_replaces_the_results_and_keeps_the_page_text(tmp_path: Path, fou
 def test_report_of_a_single_system_has_no_comparison(found: Found) -> None:
     del found["Trimaran 1.0"]
     assert "×" not in tables(found, LOADS)
+
+
+@pytest.mark.parametrize(("failures", "expected"), [(2, [1, 2, 3]), (3, [1])])
+async def test_rounds_stay_paired_if_a_system_fails(
+    monkeypatch: pytest.MonkeyPatch, failures: int, expected: list[int]
+) -> None:
+    """The report pairs the systems' results by position, so no system may skip a round."""
+    rounds, errors = [], [ConnectionError()] * failures
+
+    async def measure(name: str, *_: object) -> tuple[str, dict[str, int]]:
+        if name == "ours":
+            rounds.append(len(rounds) + 1)
+        elif rounds[-1] == 2 and errors:
+            raise errors.pop()
+        return name, {"load": rounds[-1]}
+
+    monkeypatch.setattr(versus, "measure", measure)
+    found = await versus.run(["ours", "peer"], [], 3, 60, 1, None)
+    assert found == {"ours": {"load": [1, 2, 3]}, "peer": {"load": expected}}
 
 
 def test_protocol_parsers_handle_fragmented_responses() -> None:

@@ -38,6 +38,8 @@ from benchmarks.versus.trimaran import Trimaran
 SYSTEMS: dict[str, type[System]] = {"trimaran": Trimaran, "rabbitmq": RabbitMQ, "nats": Nats, "redis": Redis}
 IDLE_CORES_MAX = 0.2
 """If other programs use more cores than this, the results should not be published."""
+ATTEMPTS = 3
+"""Number of attempts that a system gets for each round."""
 
 
 def print_progress(text: str) -> None:
@@ -69,6 +71,18 @@ async def measure(name: str, loads: list[Load], scale: float, home: Path | None)
     return title, found
 
 
+async def measure_with_retries(
+    name: str, loads: list[Load], scale: float, home: Path | None
+) -> tuple[str, dict[str, Figures]]:
+    """Like `measure`, but start again if the system fails under load. Raises `Missing`."""
+    for _ in range(ATTEMPTS):
+        try:
+            return await measure(name, loads, scale, home)
+        except OSError as error:  # connection refused, reset, or timed out
+            print_progress(f"==> {name} failed: {error!r}")
+    raise Missing(f"it failed {ATTEMPTS} times in a row")
+
+
 async def run(
     names: list[str], loads: list[Load], rounds: int, minutes: float, scale: float, home: Path | None
 ) -> Found:
@@ -83,13 +97,10 @@ async def run(
             break
         for name in list(names):
             try:
-                title, figures = await measure(name, loads, scale, home)
-            except Missing as error:
+                title, figures = await measure_with_retries(name, loads, scale, home)
+            except Missing as error:  # results are paired by position, so those of later rounds would not match
                 print_progress(f"==> skipping {name}: {error}")
                 names.remove(name)
-                continue
-            except OSError as error:  # connection refused, reset, or timed out
-                print_progress(f"==> no results for {name} in this round: {error!r}")
                 continue
             for load, value in figures.items():
                 found.setdefault(title, {}).setdefault(load, []).append(value)
