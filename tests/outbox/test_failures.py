@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import os
 import random
 import signal
 import sys
@@ -97,6 +98,34 @@ async def test_outbox_deletes_a_batch_that_was_sent_in_another_encoding(shop, cl
     shop.sql("UPDATE trimaran_outbox SET message = :message", message='{"body": "\\u0061"}')
     await Relay(shop.url, client.url).drain()
     assert (await bodies(client), shop.count()) == (["a"], 0)
+
+
+@only_postgres
+async def test_outbox_sends_no_duplicate_if_postgres_crashes_right_after_a_delete(shop, postgres, client):
+    """Behind a pooler, a relay does not notice a crash between two statements, and closes its batch afterwards."""
+    shop.send(["a", "b"])
+    database = open_database(shop.url)
+    execute, writer = database.execute, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'"
+    (writer_pid,) = shop.sql(writer)
+
+    def crash_after_delete(sql, parameters):
+        if not sql.startswith("DELETE FROM trimaran_outbox WHERE"):
+            return execute(sql, parameters)
+        os.kill(writer_pid, signal.SIGSTOP)  # or it might flush a commit that did not wait for the disk
+        try:
+            return execute(sql, parameters)
+        finally:
+            os.kill(writer_pid, signal.SIGKILL)
+            postgres.crash()
+            postgres.start()
+            database.close()
+            shop.engine.dispose()
+
+    database.execute = crash_after_delete
+    assert await Relay(database, client.url).drain() == 2
+    assert shop.sql(writer) != [writer_pid]
+    await Relay(shop.url, client.url).drain()
+    assert await bodies(client) == ["a", "b"]
 
 
 def write_orders(shop, seed, stop):

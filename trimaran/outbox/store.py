@@ -29,8 +29,6 @@ class _Dialect(NamedTuple):
     message_bytes: str
     has_id: str
     """The condition that a row's id is in the JSON array `:ids`."""
-    without_sync: str
-    """A true condition that lets its statement commit without waiting for the disk."""
 
 
 _DIALECTS = {
@@ -39,14 +37,12 @@ _DIALECTS = {
         "date_part('epoch', clock_timestamp() - {})",
         "octet_length(message)",
         "id = ANY(CAST(translate(:ids, '[]', '{}') AS bigint[]))",
-        "(SELECT set_config('synchronous_commit', 'off', true)) = 'off'",
     ),
     "sqlite": _Dialect(
         "datetime('now')",
         "(julianday('now') - julianday({})) * 86400",
         "length(CAST(message AS blob))",
         "id IN (SELECT value FROM json_each(:ids))",
-        "true",
     ),
 }
 _OWN_CLAIM = "destination = :destination AND token = :token"
@@ -198,9 +194,10 @@ class Store:
     async def delete(self, claim: Claim, ids: list[int]) -> None:
         """Delete rows that the cluster has confirmed, unless the claim was lost.
 
-        The commit that replaces their batch also syncs this one. A crash before that only repeats the open batch.
+        This commit must wait for the disk. A relay may not notice a crash of the database, and would then replace the
+        batch although its rows are back.
         """
-        sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED} AND {self._sql.without_sync}"
+        sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED}"
         await self._run(sql, ids=_json(ids), **claim._asdict())
 
     async def park(self, claim: Claim, row_id: int, error: str) -> None:
