@@ -16,7 +16,7 @@ import pytest
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_hot_path import ADMIN, OTHER, SEND, request
-from tests.api.test_hot_path_fuzzed import PASSES, WISHES, Wire
+from tests.api.test_hot_path_fuzzed import PASSES, REQUEST_BODIES, Wire
 from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
@@ -306,7 +306,7 @@ async def test_hot_batch_responds_like_requests_in_turn(form: str, settings: dic
             await ask(node, "PUT", "/v1/queues/jobs", settings)
             await learn(node, encoded(grouped))
         for _ in range(10):
-            choices = [*WISHES["messages"], grouped, {"body": ""}, {"messages": []}, [], {"body_json": [1]}]
+            choices = [*REQUEST_BODIES["messages"], grouped, {"body": ""}, {"messages": []}, [], {"body_json": [1]}]
             asked = [encoded(rng.choice(choices)) for _ in range(8)]
             expected = [without_ids((await together(in_turn, [each]))[0]) for each in asked]
             assert list(map(without_ids, await together(batched, asked))) == expected

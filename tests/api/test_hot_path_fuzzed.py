@@ -24,7 +24,7 @@ PASSES = 25
 """Event-loop iterations after which a gateway is idle, given that its cluster responds immediately."""
 TOKEN = 77
 
-WISHES: dict[str, list[object]] = {
+REQUEST_BODIES: dict[str, list[object]] = {
     "messages": [
         *({"body": text} for text in ("x", "x" * 5000, "x" * 9000, "\r\n\r\nContent-Length: 1\r\n", 5)),
         {"messages": [{"body": "a", "priority": 3}, {"body": "[1]", "attributes": {"a": 1}}]},
@@ -98,8 +98,8 @@ class Wire(asyncio.Transport):
 
 
 def some_request(rng: Random, header: str, key_line: int) -> bytes:
-    what, form = rng.choice(list(WISHES)), rng.choice([JSON, MSGPACK])
-    body = (msgspec.json if form == JSON else msgspec.msgpack).encode(rng.choice(WISHES[what]))
+    what, form = rng.choice(list(REQUEST_BODIES)), rng.choice([JSON, MSGPACK])
+    body = (msgspec.json if form == JSON else msgspec.msgpack).encode(rng.choice(REQUEST_BODIES[what]))
     if rng.random() < 0.1:
         body = rng.choice([b"", body[:-1], b'{"body":"a","body":"b"}'])
     length = rng.choice(["0{}", "+{}", "{} ", "{}0", "1", "{0},{0}", "-{}"]) if rng.random() < 0.05 else "{}"
