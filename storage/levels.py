@@ -15,10 +15,10 @@ from trimaran.storage.base.protocols import State
 LEVEL_MIN = 7
 """The oldest level, whose state has no level record. Its number is that of the wire protocol of release 0.1.0."""
 
-LEVEL_MAX = 9
+LEVEL_MAX = 10
 """The highest level that this release implements."""
 
-RELEASED_LEVEL = 8
+RELEASED_LEVEL = 9
 """The highest level that has been released. Levels up to this one never change; a higher one may until its release."""
 
 # --- level 8: release 0.2.0 -------------------------------------------------------------------------------------------
@@ -75,7 +75,7 @@ LIST_WAITING_LEVEL = 8
 BLOCKED_GROUPS_AGE_LEVEL = 8
 """The age of a queue's oldest message includes the messages of blocked groups."""
 
-# --- level 9 ----------------------------------------------------------------------------------------------------------
+# --- level 9: release 0.3.0 -------------------------------------------------------------------------------------------
 
 SKIPPED_IDS_LEVEL = 9
 """A restore records the ids that it skips, and keeps the acks of the others known (`storage.rules.backup`)."""

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from trimaran.client.schedules import AsyncSchedule
     from trimaran.client.topics import AsyncTopic
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 __all__ = [
     "APIError",
     "AccessDenied",
