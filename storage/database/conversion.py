@@ -38,6 +38,7 @@ from trimaran.storage.log.format import decode_fingerprint
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.rebuild import LogBuilder, live_bytes
 from trimaran.storage.log.tolerance import Tolerance
+from trimaran.storage.log.witness import read_witness
 
 UPGRADE_FIRST = "the upgrade was not finished: run trimaran cluster upgrade finish"
 REPAIR_FIRST = "run trimaran scrub, and wait until the replica is repaired"
@@ -94,7 +95,8 @@ def _build(
         key = find_key(directory, keys)
         if key == keys[0]:
             return False
-        log = DiskLog(open_folder(directory / STORE / LOG, key), state.checkpoint, segment_bytes=segment_bytes)
+        files, witnessed = open_folder(directory / STORE / LOG, key), read_witness(directory / STORE)
+        log = DiskLog(files, state.checkpoint, witnessed=witnessed, segment_bytes=segment_bytes)
         # A new store would hide the evidence from which a starting replica learns that it may have lost entries.
         is_stateless = state.checkpoint.frame == 0 and log.last_index > 1
         if log.was_torn or log.has_lost_data or is_stateless or log.first_index > state.checkpoint.index + 1:

@@ -2,6 +2,7 @@
 
     directory/store/log/       entries with their message bodies, and local metadata (`storage.log`)
     directory/store/state/     the state (`storage.database.lmdb_state`)
+    directory/store/last-frame evidence of where the log ends (`storage.log.witness`)
     directory/store/key-ID     present if the store is encrypted (`storage.base.store_key`)
     directory/damaged/         a damaged store that was set aside, kept until its space is needed
     directory/owner.lock       locked by the one process that uses the directory
@@ -57,6 +58,7 @@ from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, DiskLog
 from trimaran.storage.log.tolerance import Tolerance
+from trimaran.storage.log.witness import Witness, read_witness
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
@@ -138,7 +140,8 @@ class DiskStore:
             key = find_key(self._directory, keys)
             self.is_encrypted = key is not None
             files = open_folder(self._directory / STORE / LOG, key)
-            self._log = DiskLog(files, checkpoint, segment_bytes=self._segment_bytes)
+            witnessed = read_witness(self._directory / STORE)
+            self._log = DiskLog(files, checkpoint, witnessed=witnessed, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
             self.repair = StoreRepair(self._repair, self._guard, lambda: self._writing)
@@ -150,6 +153,9 @@ class DiskStore:
         except BaseException:
             self._state.close()
             raise
+        self._witness = Witness(self._directory / STORE)
+        if self._log.has_lost_data:  # starting the next segment can destroy other evidence
+            self._witness.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
         self.is_stateless = checkpoint.frame == 0 and self._log.last_index > 1
         """Whether the log was found without its state. Only the state could prove that the log's end is not missing."""
@@ -281,6 +287,11 @@ class DiskStore:
         return self._log.has_lost_data
 
     @property
+    def loss(self) -> str:
+        """The evidence for `has_lost_data`."""
+        return self._log.loss
+
+    @property
     def was_torn(self) -> bool:
         """Whether the log's last write was found incomplete and dropped. It may have been damaged after its sync."""
         return self._log.was_torn
@@ -370,6 +381,8 @@ class DiskStore:
             self._witness_due_s = now_s + WITNESS_FRAME_S if log.has_changes else inf
             log.write(committed_index)
             log.sync()
+            # Only this file or a checkpoint can show after a power cut that a new segment has existed.
+            self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
         # Count applied entries too: even one that changes no record occupies the log until it is checkpointed.
         self._checkpoint_policy.record_changes(self._state.changes + (self.applied[0] - self.checkpoint_index), now_s)
         if now_s >= self._checkpoint_policy.due_s:
@@ -405,6 +418,7 @@ class DiskStore:
             with suppress(StorageFailure):
                 self._checkpoint()
         self._log.close()
+        self._witness.close()
         self._state.close()
         os.close(self._lock)
         self._lock = -1

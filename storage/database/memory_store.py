@@ -51,6 +51,8 @@ class _Contents(msgspec.Struct):
     """Bodies received from other replicas for a snapshot that is not installed yet."""
     imported_upto: int = 0
     min_snapshot_index: int = 0
+    loss: str = ""
+    """The evidence that the log has lost entries. It lasts until the log is next written."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -73,6 +75,10 @@ class _Table(Generic[_K, _V]):
         self._overwritten.setdefault(key, self.values.get(key))
         self.values.pop(key, None)
 
+    @property
+    def has_changes(self) -> bool:
+        return bool(self._overwritten)
+
     def commit(self) -> None:
         self._overwritten.clear()
 
@@ -90,7 +96,7 @@ class _Table(Generic[_K, _V]):
 class MemoryStore:
     """Implements `storage.base.protocols.Store`. `available_bytes` counts down from `bytes_max`."""
 
-    has_lost_data = was_torn = False
+    was_torn = False
     due_s = inf
 
     def __init__(self, *, bytes_max: int = 1 << 40) -> None:
@@ -110,6 +116,8 @@ class MemoryStore:
             contents.imported_upto,
             contents.min_snapshot_index,
         )
+        self.loss = self._stored_loss = contents.loss
+        self.has_lost_data = bool(contents.loss)
         self._committed_bounds = self._bounds
         self._unneeded = {index for index in contents.log if index < contents.first_index}
         """Entries that may have become dead: they lost a chunk since the last checkpoint, or left the contiguous
@@ -131,6 +139,18 @@ class MemoryStore:
         store._load(self._committed())
         return store
 
+    def cut_log(self, last_index: int) -> None:
+        """Crash, and lose the entries after `last_index` or the checkpoint, whichever is later, with evidence.
+
+        As on disk, the metadata survives in the checkpoint, and `has_lost_data` is true at every start until a commit
+        has changed the log or the metadata.
+        """
+        contents = self._committed()
+        contents.last_index = last = min(contents.last_index, max(last_index, self.checkpoint_index))
+        contents.log = {index: entry for index, entry in contents.log.items() if index <= last}
+        contents.committed_index, contents.loss = min(contents.committed_index, last), "the log was cut short"
+        self._load(contents)
+
     def _committed(self) -> _Contents:
         return _Contents(
             self._last_checkpoint(),
@@ -140,6 +160,7 @@ class MemoryStore:
             dict(self._imported),
             self._imported_upto,
             self._min_snapshot_index,
+            self._stored_loss,
         )
 
     def _last_checkpoint(self) -> _Checkpoint:
@@ -309,6 +330,8 @@ class MemoryStore:
         """Make the changes since `begin` durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
         self.committed_index = max(self.committed_index, committed_index)
+        if self._log.has_changes or self._metadata.has_changes:
+            self._stored_loss = ""
         if self._checkpoint_requested or self._is_checkpoint_due():
             self._checkpoint()
         self._log.commit()

@@ -234,6 +234,20 @@ def resembles_frame(data: memoryview, position: int, number: int, first: int) ->
     return bool(is_unreadable(data, position) or found_number == number or found_first == first)
 
 
+def is_cut_short(data: memoryview, salt: int, position: int, number: int, first: int, page_bytes: int) -> bool:
+    """Whether the file ends in the page or the frame at `position`, where the frame with `number` and `first` belongs.
+
+    No crash causes that: a segment has its full size before it gets its name, and its footer's page follows all frames.
+    """
+    if len(data) < position + page_bytes:
+        return True
+    if (frame := decode_frame(data, salt, position, page_bytes)) is not None:
+        return frame.end > len(data)
+    _, rows, metadata_bytes, found_number, found_first, _ = _FRAME.unpack_from(data, position)
+    payloads_position = position + _FRAME.size + rows * _FRAME_ROW.size + metadata_bytes
+    return bool((found_number, found_first) == (number, first) and payloads_position > len(data))
+
+
 def decode_frame(data: memoryview, salt: int, position: int, page_bytes: int) -> Frame | None:
     """Decode the frame at `position`, or return None if it is absent or damaged. Payloads are not verified."""
     if len(data) < position + _FRAME.size:

@@ -90,17 +90,21 @@ class DiskLog:
         files: Files,
         checkpoint: Checkpoint = NO_CHECKPOINT,
         *,
+        witnessed: int = 0,
         segment_bytes: int = SEGMENT_BYTES,
         spares: int = SPARES,
         salt: Callable[[], int] = lambda: secrets.randbits(63),
     ) -> None:
-        """Open and recover the log in `files`, given the state's last checkpoint. Raises `StorageFailure`."""
+        """Open and recover the log in `files`, given the state's last checkpoint. Raises `StorageFailure`.
+
+        `witnessed` is the frame number in the witness file.
+        """
         self._files = files
         self._segment_bytes = segment_bytes = -(-segment_bytes // PAGE_BYTES) * files.page_bytes
         self._salt = salt
         self._failure: BaseException | None = None
         try:
-            found = recover_log(files, checkpoint)
+            found = recover_log(files, checkpoint, witnessed)
             self.spares = SparePool(files, found.numbers, segment_bytes, spares)
             self.spares.recycle(found.unused)
         except OSError as error:
@@ -128,9 +132,13 @@ class DiskLog:
         self._is_synced = True
         self.frame = found.frame
         """Number of the last frame. A checkpoint records it once it is synced."""
+        self.first_frame = 0
+        """Number of the first frame of the segment that was begun last."""
         self.commit_index = found.commit_index
         """The commit index recorded in the last frame that was recovered."""
-        self.has_lost_data = found.has_lost_data
+        self.loss = found.loss
+        """The evidence for `has_lost_data`."""
+        self.has_lost_data = bool(found.loss)
         """Whether entries or metadata that may have been acknowledged are gone, and it is unknown which. The caller
         must record this in the first frame that it writes, because the next recovery may find no evidence.
         """
@@ -342,7 +350,7 @@ class DiskLog:
         position = HEADER_PAGES * self._files.page_bytes
         self._segment = LogSegment(self._files, header, size, header.first, bytearray(), position)
         self._file_index.add_segment(self._segment)
-        self._needs_new_segment = False
+        self._needs_new_segment, self.first_frame = False, frame
         return self._segment
 
     # --- files and disk space -----------------------------------------------------------------------------------------

@@ -9,13 +9,14 @@ one ended. Frames are appended to the old segment only if preallocated files are
     a payload does not match its fingerprint          a damaged entry, which can be requested from other replicas
     a frame is missing, but fully checkpointed        the same, since the state has the fingerprints that it needs
     any other frame is missing                        `has_lost_data`: the replica cannot tell what it acknowledged
+    the file ends where a frame may have been         the same: a crash never shortens a segment
 
 The checkpoint records whether the state came from a snapshot. If the log did not contain the snapshot's last entry, it
 restarts after that entry. Later entries in older segments are then ignored, and for earlier entries the imported files
 take precedence.
 
-Any later frame, the header of a later segment, or the checkpoint proves that a frame was once durable. Only the very
-last frame can lack such a witness, if it was damaged before anything else was written.
+Any later frame, the header of a later segment, the checkpoint, or the witness file (`storage.log.witness`) proves that
+a frame was once durable. Only after a power cut can the last frames lack such a proof.
 """
 
 from __future__ import annotations
@@ -102,7 +103,8 @@ class RecoveredLog:
     metadata: dict[str, bytes] = field(default_factory=dict)
     damaged: dict[int, Fingerprint] = field(default_factory=dict)
     """Fingerprints of the damaged entries by index; `UNKNOWN` if the fingerprint is lost too."""
-    has_lost_data: bool = False
+    loss: str = ""
+    """The evidence that entries or metadata are gone, or an empty string."""
     was_torn: bool = False
     unreadable: list[str] = field(default_factory=list)
     """Files whose header or footer is damaged, so that their contents are unknown. They are left untouched."""
@@ -114,14 +116,14 @@ class RecoveredLog:
     @property
     def can_append(self) -> bool:
         """Whether frames may be appended to the newest segment: nothing is wrong, and its header is still current."""
-        if self.newest is None or self.has_lost_data or self.was_torn or self.damaged or self.unreadable:
+        if self.newest is None or self.loss or self.was_torn or self.damaged or self.unreadable:
             return False
         header = self.newest.header
         return header.since == self.since and (self.snapshot is None or self.snapshot.number < header.number)
 
 
-def recover_log(files: Files, checkpoint: Checkpoint) -> RecoveredLog:
-    """Scan the folder and reconstruct the log."""
+def recover_log(files: Files, checkpoint: Checkpoint, witnessed: int = 0) -> RecoveredLog:
+    """Scan the folder and reconstruct the log. Frame number `witnessed` is known to have been durable."""
     sizes = files.sizes()
     names = sorted(
         (int(fragments[1]), fragments[2], name) for name in sizes if (fragments := _NAME_FORMAT.fullmatch(name))
@@ -130,9 +132,8 @@ def recover_log(files: Files, checkpoint: Checkpoint) -> RecoveredLog:
     found = RecoveredLog(count(max(names[-1][0] + 1 if names else 1, snapshot_number)))
     found.unused = [(name, sizes[name]) for _, kind, name in names if kind == SPARE_SUFFIX]
     _open_compacted_files(files, sizes, names, IMPORTED_SUFFIX, found.imported.append, found)
-    scans = _open_segments(
-        files, sizes, [number for number, kind, _ in names if kind == SEGMENT_SUFFIX], checkpoint, found
-    )
+    numbers = [number for number, kind, _ in names if kind == SEGMENT_SUFFIX]
+    scans = _open_segments(files, sizes, numbers, checkpoint, max(checkpoint.frame, witnessed), found)
     has_damaged_files = bool(found.unreadable) or any(scanned.is_truncated for _, scanned in scans)
     _open_compacted_files(files, sizes, names, COMPACTED_SUFFIX, found.file_index.add_compacted, found)
     for segment, scanned in scans:
@@ -140,6 +141,8 @@ def recover_log(files: Files, checkpoint: Checkpoint) -> RecoveredLog:
             i: fingerprint for i, fingerprint in scanned.damaged.items() if found.file_index.find(i) is segment
         }
     _set_log_bounds(checkpoint, found, has_damaged_files)
+    if found.loss:  # skip a number, so that a witness of it preserves the evidence until the next frame is written
+        found.frame = max(found.frame + 1, witnessed)
     return found
 
 
@@ -160,29 +163,32 @@ def _open_compacted_files(
 
 
 def _open_segments(
-    files: Files, sizes: dict[str, int], numbers: list[int], checkpoint: Checkpoint, found: RecoveredLog
+    files: Files, sizes: dict[str, int], numbers: list[int], checkpoint: Checkpoint, durable: int, found: RecoveredLog
 ) -> list[tuple[LogSegment, Scan]]:
-    """Open the segments, and return those that had to be scanned.
+    """Open the segments, and return those that had to be scanned. Frame number `durable` was once durable.
 
     The newest goes first, because each header records where the previous segment ended.
     """
     segments: list[LogSegment] = []
     scans: list[tuple[LogSegment, Scan]] = []
     newest: SegmentHeader | None = None
-    durable = checkpoint.frame
+    has_had_frames = durable > 0
     for number in reversed(numbers):
         name = segment_name(number)
         header = read_header(files, number)
         if header is None:
             found.unreadable.append(name)
-            found.has_lost_data = found.has_lost_data or not segments
+            if not segments:
+                found.loss = f"the header of {name} cannot be read"
             continue
         segment = open_completed(files, header, sizes[name]) if segments else None
         if segment is None:
             files.open(name).sync()  # trust data in the page cache only once it is durable
             scanned = scan(files.read_disk(name), header, durable, files.page_bytes)
             found.was_torn |= scanned.is_torn and not segments
-            if not scanned.frames and durable < header.frame:
+            if scanned.is_cut and not segments:
+                found.loss = f"{name} was cut short"
+            if not scanned.frames and durable < header.frame and not scanned.is_cut:
                 found.unused.append((name, sizes[name]))  # without a frame, nothing in it was acknowledged
             else:
                 segment = LogSegment(files, header, sizes[name], scanned.end, scanned.rows, scanned.position)
@@ -198,8 +204,8 @@ def _open_segments(
     found.metadata, found.frame = dict(checkpoint.metadata), checkpoint.frame
     if newest is not None:
         _read_newest(newest, *scans[0], checkpoint, found)
-    else:
-        found.has_lost_data = found.has_lost_data or checkpoint.frame > 0
+    elif has_had_frames:
+        found.loss = found.loss or "no log file is left"
     return scans
 
 
@@ -222,7 +228,8 @@ def _read_newest(
 ) -> None:
     """Recover from the newest segment's header and frames whatever is newer than the checkpoint."""
     found.newest, found.next_index = segment, segment.end
-    found.has_lost_data = found.has_lost_data or scanned.is_truncated or scanned.missing_frame > checkpoint.frame
+    if scanned.is_truncated or scanned.missing_frame > checkpoint.frame:
+        found.loss = found.loss or f"writes that were synced are missing in or after {segment.name}"
     if checkpoint.frame < header.frame:
         found.metadata, found.frame = dict(header.metadata), header.frame - 1
     for frame in scanned.frames:
@@ -254,7 +261,8 @@ def _set_log_bounds(checkpoint: Checkpoint, found: RecoveredLog, has_damaged_fil
     )
     # A gap without damaged files means that only the state was lost.
     has_gap = checkpoint.index + 1 < found.first_index and has_damaged_files
-    found.has_lost_data = found.has_lost_data or has_unknown or has_gap
+    if has_unknown or has_gap:
+        found.loss = found.loss or f"entries after {checkpoint.index} are missing"
     found.commit_index = max(checkpoint.index, min(found.commit_index, found.next_index - 1))
 
 

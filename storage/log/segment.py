@@ -32,6 +32,7 @@ from trimaran.storage.log.format import (
     encode_row,
     entry_crc,
     frame_bytes,
+    is_cut_short,
     padding,
     resembles_frame,
     round_up_to_page,
@@ -128,6 +129,9 @@ class LogSegment:
         assert self._rows is not None, "the segment is already completed"
         file, number = self._files.open(self.name), self.header.number
         footer = Footer(number, self._position, self.end - self.first)
+        # A file that was cut short grows again, or its footer would overwrite a frame.
+        needed_bytes = self._position + _trailer_bytes(footer.count, self._page_bytes)
+        self.size = max(round_up_to_page(self.size, self._page_bytes), needed_bytes)
         file.pwritev([self._rows], self._position)
         file.pwritev([encode_record(footer, self.header.salt, 0, self._page_bytes)], self.size - self._page_bytes)
         file.sync()
@@ -237,6 +241,8 @@ class Scan(NamedTuple):
     """Whether entries, or frames that were durable, are missing at the end."""
     is_torn: bool
     """Whether the remains of another frame follow the last valid one."""
+    is_cut: bool
+    """Whether the file was cut short at a place where more frames may have followed."""
 
 
 def scan(data: memoryview, header: SegmentHeader, durable: int, page_bytes: int, pause: Pause = no_pause) -> Scan:
@@ -271,9 +277,9 @@ def scan(data: memoryview, header: SegmentHeader, durable: int, page_bytes: int,
         number = frame.number + 1
     position = frames[-1].end if frames else HEADER_PAGES * page_bytes
     is_truncated = number <= durable or (bool(frames) and frames[-1].first > end)
-    return Scan(
-        frames, rows, end, position, damaged, missing_frame, is_truncated, resembles_frame(data, position, number, end)
-    )
+    is_torn = resembles_frame(data, position, number, end)
+    is_cut = is_cut_short(data, header.salt, position, number, end, page_bytes)
+    return Scan(frames, rows, end, position, damaged, missing_frame, is_truncated, is_torn, is_cut)
 
 
 def _frames(data: memoryview, header: SegmentHeader, page_bytes: int, step: Pause) -> list[Frame]:

@@ -278,6 +278,7 @@ def test_torn_acknowledged_last_frame_is_detected_by_the_leader(cluster: DiskClu
     cluster.stop(wrong)
     shutil.rmtree(cluster.path(wrong))
     flip(crashed.rename(cluster.path(wrong)), b"the very last")
+    (cluster.path(wrong) / "store/last-frame").unlink()  # a power cut can lose this proof of the frame's sync
     cluster.do(PutQueue("meanwhile", QueueSettings()))
     cluster.start(wrong)
     store = cluster.lifecycles[wrong].store

@@ -156,7 +156,8 @@ def test_damaged_body_is_left_for_a_repair(directory, keys, page):
     assert_no_leftovers(directory)
 
 
-def test_torn_write_is_left_for_the_replica_to_see(directory):
+@pytest.mark.parametrize("is_synced", [False, True])
+def test_bad_last_write_is_left_for_the_replica_to_see(directory, is_synced):
     create(directory, [])
     with reopen(directory) as store:
         for payload in (b"first", b"a torn entry"):
@@ -165,10 +166,12 @@ def test_torn_write_is_left_for_the_replica_to_see(directory):
         store._guard.stop(RuntimeError("the process ends"))
     (path,) = set(map(Path.resolve, holders_of(b"a torn entry", directory)))
     flip(path, path.read_bytes().index(b"a torn entry"))
-    with pytest.raises(ConversionError, match="recover from a crash"):
+    if not is_synced:
+        (path.parent.parent / "last-frame").unlink()
+    with pytest.raises(ConversionError, match="checksum" if is_synced else "recover from a crash"):
         convert(directory)
     with reopen(directory) as store:
-        assert store.was_torn
+        assert store.damage if is_synced else store.was_torn
 
 
 def test_record_that_is_damaged_on_every_replica_stays_damaged(directory):

@@ -134,6 +134,7 @@ def test_unreadable_last_frame_counts_as_torn(tmp_path):
             store.append(index, 1, b"entry")
     store._guard.stop(RuntimeError("the process ends"))
     store.close()
+    (tmp_path / "store/last-frame").unlink()  # it would prove that the frame was synced
     flip(min(tmp_path.glob("store/log/*.log")), (HEADER_PAGES + 2) * PAGE_BYTES - 1)
     with closing(opened(tmp_path, keys=[OLD])) as store:
         assert (store.last_index, store.was_torn, store.has_lost_data) == (1, True, False)

@@ -397,4 +397,4 @@ def test_partial_snapshots_are_removed_at_startup(tmp_path: Path) -> None:
     store.close()
     opened(tmp_path).close()
     names = {path.name for path in tmp_path.rglob("*") if path.suffix != ".spare"}
-    assert names == {"owner.lock", "store", "state", "log", "data.mdb", "lock.mdb"}
+    assert names == {"owner.lock", "store", "state", "log", "last-frame", "data.mdb", "lock.mdb"}
