@@ -34,6 +34,7 @@ from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.replica.crash_check import verify_after_crash
 from trimaran.cluster.replica.entry_repair import EntryRepairer, read_patches
+from trimaran.cluster.replica.known_damage.lost_writes import describe_loss
 from trimaran.cluster.replica.known_damage.tracker import KnownDamage
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
@@ -64,6 +65,11 @@ RESYNC_BACKOFF_S = 60.0
 
 OBSOLETE_CAUSE = "the newly compacted file does not match its checksums when read back"
 """Releases up to 0.2.0 record this as damage to the state, although the file is discarded and the store is intact."""
+
+LOSS_REMEDY = (
+    "there is no other voter to repair it from: keep a copy of the data directory, and put the log's files back if "
+    "they still exist. Otherwise restore a backup, or continue without those writes with trimaran recover"
+)
 
 _log = structlog.get_logger()
 
@@ -144,10 +150,16 @@ class Lifecycle:
             finding = None if self._is_alone else verify_after_crash(self._directory, known_cause, self._keys)
             store = self.store = self._open_store()
             store.tolerate(self._known.tolerance)
-            self._mark_lost_if_needed(store)
+            loss = describe_loss(store) if store.has_lost_data and self._is_alone else ""
+            if not loss:
+                self._mark_lost_if_needed(store)
         except DamageError as error:
             self._close()
             return self._create_stub(error)
+        if loss:  # it needs no damage record, which would outlast the return of the files
+            self._close()
+            _log.critical("the log has lost entries", cause=loss, remedy=LOSS_REMEDY)
+            raise DamageError(loss)
         if self._record is not None and self._record.cause == OBSOLETE_CAUSE:
             self._remove_record()
         if (damage := store.damage) is not None:
@@ -185,10 +197,8 @@ class Lifecycle:
 
         Raises `DamageError` if the store is damaged beyond salvage and there are no other voters.
         """
-        if self._is_alone and (
-            store.has_lost_data or (store.damage and not store.repair.is_salvageable_alone(store.damage))
-        ):
-            raise store.damage or DamageError("the log has lost entries that were acknowledged")
+        if self._is_alone and store.damage and not store.repair.is_salvageable_alone(store.damage):
+            raise store.damage
         is_empty = self._record is not None and store.checkpoint_index == 0 and store.last_index <= 1
         is_new = is_empty or (store.is_stateless and not self._is_alone)
         if not (is_new or store.has_lost_data):
@@ -196,7 +206,8 @@ class Lifecycle:
         if self._record is None and store.damage is None:
             self.counters.damages += 1
             event = "the log has lost entries" if store.has_lost_data else "the state database is missing"
-            _log.critical(event, remedy="this replica rejoins the quorum once it has caught up")
+            remedy = "this replica rejoins the quorum once it has caught up; start any stopped node, and keep its data"
+            _log.critical(event, cause=store.loss or None, remedy=remedy)
         store.begin()
         mark_lost(store)
         store.commit(store.committed_index)

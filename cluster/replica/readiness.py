@@ -22,6 +22,8 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         return engine.snapshot_error
     if engine.is_lost:
         cause = "started empty" if shard_of(engine.name) else "was reset after damage"
+        if engine.last_index > 1:
+            cause += " or has lost entries,"
         state = "waiting for a leader" if engine.leader is None else "catching up from the other replicas"
         return f"this replica {cause} and is {state}"
     if engine.leader is None and not engine.is_trusted and engine.initialized_peers:

@@ -35,6 +35,7 @@ from trimaran.cluster.raft.membership import Membership, Memberships, configured
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import is_trusted, mark_initialized
 from trimaran.cluster.replica.identity import Identity, read, store_name
+from trimaran.cluster.replica.known_damage.lost_writes import describe_loss, write_lost_writes
 from trimaran.cluster.replica.shards.founding import is_copy
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, read_layout
 from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
@@ -128,6 +129,8 @@ class SurvivorShard(NamedTuple):
 
     def impose(self, founders: Membership, membership: Membership, term_gap: int = 1) -> None:
         """Replace the membership, in a later term. Raises `StorageFailure` or `OSError`."""
+        if self.store.has_lost_data:
+            write_lost_writes(self.directory, self.store)
         _append_membership(self.store, founders, membership, term_gap)
         write_members(self.directory, membership)
         record = read_damage_record(self.directory)
@@ -224,9 +227,11 @@ def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Id
         keys=keys,
     )
     stack.callback(store.close)
+    if store.damage is not None and not store.repair.is_salvageable_alone(store.damage):
+        raise store.damage
+    if store.has_lost_data:
+        return SurvivorShard(number, directory, store, describe_loss(store), name)
     if store.damage is not None:
-        if not store.repair.is_salvageable_alone(store.damage):
-            raise store.damage
         return SurvivorShard(number, directory, store, str(store.damage), name)
     record = read_damage_record(directory)
     return SurvivorShard(number, directory, store, record.cause if record is not None else None, name)

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import structlog
 
+from trimaran.cluster.replica.known_damage.lost_writes import read_lost_writes
 from trimaran.cluster.replica.known_damage.record import KnownDamageRecord, read_known_damage, write_known_damage
 from trimaran.cluster.replica.scrub import ScrubCounters
 from trimaran.cluster.replica.side_files import DamageRecord
@@ -53,7 +54,8 @@ class KnownDamage:
             state_cause=self._written.state_cause,
             scrub_finding=self._written.log_finding,
         )
-        self._compaction_failure = ""
+        self._compaction_failure = self._finding = ""
+        self._lost_writes = read_lost_writes(directory)
         self._repaired_entries = frozenset[int]()
         self._repairs = self._passed_checks = self._clean_passes = 0
         self._resynced_cause = ""
@@ -124,6 +126,7 @@ class KnownDamage:
             self._doubt_until_s = now_s + DOUBT_S
         tolerance.is_enabled = now_s < self._doubt_until_s
         self._compaction_failure = store.compaction_failure
+        self._lost_writes = self._lost_writes and read_lost_writes(self._directory)
         self._forget_deleted_messages(store)
         self._publish()
 
@@ -141,10 +144,11 @@ class KnownDamage:
 
     def _publish(self) -> None:
         counters, tolerance = self._counters, self.tolerance
-        finding = tolerance.state_cause or tolerance.finding or self._compaction_failure or None
-        if finding is not None and counters.known_finding is None:
+        finding = tolerance.state_cause or tolerance.finding or self._compaction_failure
+        if finding and not self._finding:
             _log.error("a check keeps failing, and no repair helps", cause=finding, remedy="run trimaran doctor")
-        counters.known_finding, counters.known_state_cause = finding, tolerance.state_cause
+        self._finding = finding
+        counters.known_finding, counters.known_state_cause = finding or self._lost_writes or None, tolerance.state_cause
         counters.damaged_messages = sum(map(len, self._messages.values()))
         record = KnownDamageRecord(dict(self._messages), tolerance.finding, tolerance.state_cause)
         if record != self._written:
