@@ -74,7 +74,7 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
     if hello.name in local.removed and (is_same or hello.blank):
         return Refusal(
             f"{hello.name} was removed from this cluster, and its name cannot be reused: stop the node; to reuse its "
-            "machine, move its data aside, and add it under a new name with an empty data directory",
+            "machine, keep its data elsewhere, and add it under a new name with an empty data directory",
             removed=True,
         )
     if hello.role == "replica":
@@ -135,7 +135,8 @@ def _refuse_other_cluster(hello: Hello, local: LocalView) -> Refusal:
     if hello.name in local.removed:
         return Refusal(
             f"{hello.name} is in a different cluster from {local.node}; if it was left behind when this cluster "
-            "was recovered by force, it cannot rejoin: move its data aside, and add it empty under a new name"
+            "was recovered by force, it cannot rejoin: keep its data, which may be a last copy, and add it empty under "
+            "a new name"
         )
     if hello.blank and local.is_blank:
         return Refusal(
@@ -143,6 +144,6 @@ def _refuse_other_cluster(hello: Hello, local: LocalView) -> Refusal:
             "has never run, stop these two, move their data directories aside, and restart them with the same --peers"
         )
     return Refusal(
-        f"{hello.name} and {local.node} belong to different clusters: restart the wrong one with its own data, or, if "
-        "the others serve every shard, move its data aside and use an empty data directory"
+        f"{hello.name} and {local.node} belong to different clusters: give the wrong one its own data, or an empty "
+        "data directory once the others serve every shard. Keep its data: it may be a last copy"
     )

@@ -165,9 +165,9 @@ class Handshake:
         """
         _log.error("disconnecting peer: its log or term conflicts with ours", peer=node, cause=cause)
         refusal = Refusal(
-            f"{node} and {self._node} have conflicting histories ({cause}), so one of them may be using outdated "
-            "data or that of another cluster: restart it with its own data, or, if the others serve every shard, move "
-            "its data aside and use an empty data directory"
+            f"{node} and {self._node} have conflicting histories. Acknowledged messages are at stake: stop the node "
+            "that is left out, keep its data, which may be their only copy, and follow the manual's Recovery page "
+            f"({cause})"
         )
         self._conflicts[node] = self._hellos[node].data, refusal
         self._peers().refuse(node, refusal.detail)

@@ -69,7 +69,10 @@ def read(directory: Path) -> Identity:
     except OSError as error:
         raise IdentityError(f"{path} cannot be used: {error.strerror}") from error
     except msgspec.MsgspecError as error:
-        remedy = "restore it, or if the other nodes serve every shard, move the data aside and start empty"
+        remedy = (
+            "restore it, or keep this directory, which may be the last copy, and start with an empty one once the "
+            "other nodes serve every shard"
+        )
         raise IdentityError(f"{path} is damaged: {error}; {remedy}") from error
 
 

@@ -36,7 +36,8 @@ class OlderFormatError(UnusableError):
     def __init__(self, found: int) -> None:
         super().__init__(
             f"the store has format {found}, which this release can neither open nor migrate: run it with the release "
-            "that wrote it. Only if the other nodes serve without it, move it aside to copy the data from them"
+            "that wrote it. Keep it, because it may be the last copy. Only if the other nodes serve every shard, start "
+            "with another, empty data directory to copy the data from them"
         )
 
 

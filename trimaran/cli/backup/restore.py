@@ -209,9 +209,9 @@ def _refuse_if_running(restoration: Restoration, config: Config) -> None:
         original = asyncio.run(started_peers(config.node, others, restoration.catalog.cluster, 0, tls))
     if original:
         raise CommandError(
-            f"the original cluster is still running on {', '.join(original)}. To repair this node, start it with an "
-            "empty data directory, and it will copy the data from the others. To replace the whole cluster with the "
-            "backup, stop all its nodes first"
+            f"the original cluster is still running on {', '.join(original)}. To repair this node, keep its old data "
+            "and start it with an empty data directory: it will copy the data from the others. To replace the whole "
+            "cluster with the backup, stop all its nodes first"
         )
     if started:
         raise CommandError(
