@@ -45,6 +45,7 @@ def send_and_crash(cluster: DiskCluster, name: str) -> Path:
     store, crashed = cluster.lifecycles[name].store, cluster.directory / "crashed"
     assert store is not None
     store._space.housekeeping.close()  # so that no file is created or deleted during the copy
+    store._log._needs_new_segment = True  # as if it were full: the checkpoint knows nothing of the next one
     with pytest.MonkeyPatch.context() as patch:  # no checkpoint becomes due
         patch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: -1.0))
         for _ in range(3):
