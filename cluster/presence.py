@@ -5,7 +5,7 @@ shard to which their queue moves. An announcement lasts as long as its connectio
 
 A frozen or unreachable node does not close its connections. While it matters, the leader therefore pings the gateways
 that it has not heard from. A gateway that does not respond is *silent*: its consumers are absent, and its receives get
-no messages (`cluster.leader.receives`). Nothing fails, and its next frame ends the silence.
+no messages (`cluster.leader.receives`). Nothing fails, no lease ends, and its next frame ends the silence.
 """
 
 from __future__ import annotations
@@ -126,6 +126,10 @@ class Presence:
     def has(self, consumer: Consumer) -> bool:
         """Whether a consumer is subscribed through a gateway that is not silent."""
         return any(consumer in known.consumers and each not in self.silent for each, known in self._gateways.items())
+
+    def is_announced(self, consumer: Consumer) -> bool:
+        """Whether a consumer is subscribed through any gateway. Even a silent one may just have extended its leases."""
+        return any(consumer in known.consumers for known in self._gateways.values())
 
     def check(self, now_s: float, *, has_waiting_receives: bool) -> Iterable[Connection]:
         """On a leader: ping the quiet gateways, if a check is due. Return the silent ones, or none between checks."""

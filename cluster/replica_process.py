@@ -181,6 +181,7 @@ class ReplicaProcess:
             metrics=self._metrics,
             is_last_entry=self._assignment.is_last_entry,
             is_subscribed=self._presence.has,
+            is_announced=self._presence.is_announced,
         )
         settings = ReplicaSettings(
             tuning=self._tuning,
@@ -513,9 +514,8 @@ class ReplicaProcess:
 
 
 def _new_clock() -> ClusterClock:
-    """Return a clock that counts on while the machine is suspended, so that cluster time is right when it wakes."""
-    uptime_s = machine_clock.uptime_s
-    return ClusterClock(uptime_s, uptime_s=uptime_s, is_synchronized=machine_clock.is_synchronized)
+    boot_id = machine_clock.boot_id()
+    return ClusterClock(machine_clock.uptime_s, boot_id=boot_id, is_synchronized=machine_clock.is_synchronized)
 
 
 def exit_code(error: StorageFailure) -> int:

@@ -25,6 +25,7 @@ UPGRADE_TIME_KEY = b"Vt"
 SEQUENCE_TIME_KEY = b"Vs"
 LAST_BACKUP_KEY = b"Vb"
 RESTORE_KEY = b"Vr"
+CALENDAR_KEY = b"Vc"
 PLACEMENT_KEY = b"Vp"
 SHARD_MAP_KEY = b"Vm"
 QUOTAS_VERSION_KEY = b"Vq"
@@ -37,6 +38,7 @@ SUBSCRIPTIONS = b"b"
 QUEUE_NAMES = b"q"
 RESERVED_NAMES = b"Q"
 CHUNKS = b"c"
+LIFETIMES = b"B"
 KEYED = b"i"
 TIMERS = b"d"
 LANE_TIMERS = b"T"
@@ -78,6 +80,8 @@ TIMER_WORKFLOW = b"A"
 TIMER_WORKFLOW_CATALOG = b"V"
 TIMER_BLOCKED_STEPS = b"I"
 TIMER_DELAYS = b"Z"
+TIMER_DATES = b"a"
+TIMER_SCHEDULES = b"j"
 
 NUMBERED_TIMERS = frozenset(
     (
@@ -171,7 +175,7 @@ def chunk_key(number: int, chunk_id: int) -> bytes:
 
 def lifetime_key(number: int, chunk_id: int) -> bytes:
     """Key of a chunk's lifetime record."""
-    return b"B" + _NUMBER_CHUNK.pack(number, chunk_id)
+    return LIFETIMES + _NUMBER_CHUNK.pack(number, chunk_id)
 
 
 def ready_prefix(number: int) -> bytes:

@@ -100,6 +100,13 @@ SEQUENCE_NUMBERS_LEVEL = 9
 RETROACTIVE_DELAY_LEVEL = 9
 """A queue's changed delay can apply to its waiting messages (`storage.rules.reordering`)."""
 
+# --- level 10 ---------------------------------------------------------------------------------------------------------
+
+CALENDAR_LEVEL = 10
+"""The calendar can differ from cluster time, and follows steps of the wall clocks (`storage.instants`)."""
+END_LEASES_LEVEL = 10
+"""The leases of a lost consumer end only if they have not changed since they were found (`EndLeases`)."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

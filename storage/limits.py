@@ -387,6 +387,9 @@ SCHEDULES_MAX = 10_000
 SCHEDULE_MESSAGE_BYTES_MAX = 64 * 1024
 """Maximum size of a schedule's message, with properties. It is stored in a record that every run rewrites."""
 
+CALENDAR_STEPS_MAX = 256
+"""Steps of the calendar that are kept. Instants before them get the date that the oldest one implies."""
+
 SCHEDULE_LATE_MS = 60 * 1000
 """A run that is later than this counts as missed. It is longer than any failover, so a failover skips no run."""
 

@@ -67,7 +67,7 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.operations.registrations import RegistrationOperation
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Extend, Nack
+from trimaran.storage.operations.settle import Ack, EndLeases, Extend, Nack
 from trimaran.storage.operations.shards.operations import (
     BeginSplit,
     CleanUpSplit,
@@ -76,7 +76,7 @@ from trimaran.storage.operations.shards.operations import (
     Fence,
     PutShardMap,
 )
-from trimaran.storage.operations.timers import RunTimers
+from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, UploadWorkflow
@@ -98,12 +98,13 @@ from trimaran.storage.rules.publish import publish
 from trimaran.storage.rules.push import targets as push_targets
 from trimaran.storage.rules.receive import deactivate, receive
 from trimaran.storage.rules.send import send
-from trimaran.storage.rules.settle import settle
+from trimaran.storage.rules.settle import end_leases, settle
 from trimaran.storage.rules.shards import links, splits
 from trimaran.storage.rules.timers import run_timers
 from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
 from trimaran.storage.rules.workflows import operations as workflows
+from trimaran.storage.work.calendar_time import set_calendar
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -133,6 +134,7 @@ class EntryResult(NamedTuple):
     """Queues that the entry has deleted. It may have created them again."""
     is_placement_changed: bool = False
     """Whether the entry has changed the shard's placement or the shard map."""
+    is_calendar_changed: bool = False
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
@@ -147,7 +149,14 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
         idempotency.finish(work)
     work.finish()
     return EntryResult(
-        applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted, work.is_placement_changed
+        applied,
+        work.more_ready,
+        work.ended,
+        work.timer_ms,
+        work.is_upgrade,
+        work.deleted,
+        work.is_placement_changed,
+        work.is_calendar_changed,
     )
 
 
@@ -231,6 +240,10 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return deactivate(work, operation)
         case ReportPushHealth():
             return push_targets.apply(work, operation)
+        case EndLeases():
+            return end_leases(work, operation)
+        case SetCalendar():
+            return set_calendar(work, operation)
         case RaiseLevel():
             return raise_level(work, operation)
         case AddSigningKey():

@@ -38,7 +38,7 @@ class Options(msgspec.Struct, array_like=True, frozen=True):
     delay_ms: int = -1
     """The delivery delay; -1 for the queue's default."""
     at_ms: int = 0
-    """The delivery time, in cluster time, as an alternative to a delay; 0 if not set."""
+    """The delivery time, in calendar time, as an alternative to a delay; 0 if not set."""
     ttl_ms: int = 0
     """The time to live; 0 for the queue's retention."""
     dedup_id: str = ""

@@ -22,6 +22,7 @@ from trimaran.api.http.request import choice, respond
 from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
+from trimaran.cluster.client.clock_problems import find_clock_problems
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, sort_by_severity
 from trimaran.cluster.client.shards.missing_data import can_get_data, find_missing_data
@@ -67,6 +68,9 @@ async def get_readiness(request: web.Request) -> web.Response:
     reasons = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_reasons(request)
     if purpose == "send" and shard.shortage is not None:
         reasons.append(f"shard 0: {shard.shortage}")
+    if purpose == "send":  # a leader of release 0.3.0 may be waiting for the wall clocks
+        leaders = (client.leader_report() for client in router_of(request).clients.values())
+        reasons += [each.what for each in find_clock_problems(leaders) if each.severity == "critical"]
     # This is not a purpose, because earlier releases reject an unknown one, and one balancer checks both releases.
     is_for_traffic = purpose == "send" or (purpose == "all" and request.query.get("traffic") in _ENABLED)
     # Until shard 0 has caught up, the node may not know all its replicas.

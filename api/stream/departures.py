@@ -3,7 +3,8 @@
 A lease records the name of its consumer, so the gateway tracks no messages. After the grace period it asks the leader
 for the leases under that name. The leader lists none if the consumer is subscribed again, on any node
 (`cluster.presence`). It therefore does not matter whether this gateway notices the end before or after the consumer
-has reconnected. The leases end as if they had expired, so each counts as an attempt.
+has reconnected. The leases end as if they had expired, so each counts as an attempt. From level 10, a lease that was
+extended after it was listed stays.
 
 A *sweep* finds the leases by scanning those of the whole queue. Many consumers may be lost at once, so a queue has one
 sweep at a time, for all consumers whose grace period has ended by then.
@@ -21,14 +22,16 @@ import time
 from contextlib import suppress
 from itertools import islice
 
+import structlog
+
 from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.presence import Consumer
 from trimaran.storage.operations.receive import DeactivateConsumer
-from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
-from trimaran.storage.operations.settle import SPANS_MAX, Extend
+from trimaran.storage.operations.search import AbandonedLeases, AbandonedLeasesWithExpiries, FindAbandonedLeases
+from trimaran.storage.operations.settle import SPANS_MAX, EndLeases, Extend, Settled
 
 TIMEOUT_MS = 2000
 """The timeout of each step. A step that waited for a leader would not leave the consumer any time to reconnect."""
@@ -38,6 +41,8 @@ STOP_WAIT_S = 5.0
 """A stopping gateway waits for the grace periods that end within this time, and abandons the others."""
 SCANS_MAX = 100
 SWEEP_CONSUMERS_MAX = 1000
+
+_log = structlog.get_logger()
 
 Leaders = list[Leader | None]
 Results = dict[str, asyncio.Future[bool]]
@@ -131,11 +136,20 @@ class Departures:
             for first in range(0, len(found.claims), SPANS_MAX):
                 if self._leaders(queue) != leaders:
                     raise ClusterError("not_done", "the consumers have had no time to reach the current leader")
-                await client.submit(Extend(queue, found.claims[first : first + SPANS_MAX], 0), timeout_ms=TIMEOUT_MS)
+                await self._end(queue, found, slice(first, first + SPANS_MAX))
             if found.resume is None:
                 break
             start = found.resume
         return _decide(batch, is_gone=True)
+
+    async def _end(self, queue: str, found: AbandonedLeases, part: slice) -> None:
+        """End some of the leases that were found, except those that their consumer has extended since."""
+        ending: EndLeases | Extend = Extend(queue, found.claims[part], 0)
+        if isinstance(found, AbandonedLeasesWithExpiries):
+            ending = EndLeases(queue, found.claims[part], found.expiries[part])
+        outcome = (await self._client.submit(ending, timeout_ms=TIMEOUT_MS)).outcome
+        if type(ending) is EndLeases and type(outcome) is Settled and outcome.stale:
+            _log.info("kept leases that changed after they were examined", queue=queue, messages=len(outcome.stale))
 
 
 def _undecided(results: Results) -> list[str]:

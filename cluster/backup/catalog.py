@@ -86,7 +86,7 @@ class ShardPoint(msgspec.Struct, frozen=True):
 
 
 class Point(msgspec.Struct, frozen=True):
-    """The manifest of a restore point, which contains no operation later than the cluster time `at_ms`.
+    """The manifest of a restore point, which contains no operation later than the calendar time `at_ms`.
 
     base: the number of the snapshot point that it builds on; its own for a snapshot point.
     writer: identifies the process that wrote it. level, queues, messages: as of the snapshot.

@@ -28,7 +28,7 @@ def read_once(readers: Readers, tails: Tails, *, needs_cut: bool) -> bool:
         response = _read(readers[shard], tail)
         if response.data_shards and not needs_cut:  # these entries may delete the queues that have moved to shard 1
             raise NewShardError
-        tail.add(response.entries or [])
+        tail.add(response.entries or [], response.calendar)
         is_drained &= tail.index >= response.applied_index
     return is_drained
 
@@ -44,8 +44,8 @@ def read_to_cut(readers: Readers, tails: Tails) -> None:
             raise LogGapError
         advanced_s = feed.monotonic()
         while tail.index < cut[shard]:
-            if entries := _read(reader, tail).entries:
-                tail.add(entries[: cut[shard] - tail.index])
+            if entries := (response := _read(reader, tail)).entries:
+                tail.add(entries[: cut[shard] - tail.index], response.calendar)
                 advanced_s = feed.monotonic()
             elif feed.monotonic() - advanced_s > REQUEST_TIMEOUT_S:
                 raise ClusterUnavailableError(f"{reader.source} lags behind its leader: run trimaran doctor")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.cluster.backup.catalog import OBJECT_BYTES, ShardPoint, Uploads
+from trimaran.storage.instants import Calendar
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 
@@ -25,13 +26,13 @@ class LogTail:
         """Whether no entry has been added."""
         return self.index == self.start.index
 
-    def add(self, entries: list[tuple[int, bytes]]) -> None:
-        """Append the next entries."""
+    def add(self, entries: list[tuple[int, bytes]], calendar: Calendar) -> None:
+        """Append the next entries, which `calendar` dates."""
         for term, payload in entries:
             self._entries.append((term, payload))
             self.index, self.term, self._bytes = self.index + 1, term, self._bytes + len(payload)
             if payload[0] == ENTRY_KIND:
-                self.at_ms = max(self.at_ms, ENTRY_HEADER.unpack_from(payload)[1])
+                self.at_ms = max(self.at_ms, calendar.date_of(ENTRY_HEADER.unpack_from(payload)[1]))
         if self._bytes >= OBJECT_BYTES:
             self._flush()
 

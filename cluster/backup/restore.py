@@ -54,6 +54,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.shards.operations import CleanUpSplit, EndSplit, PutShardMap
 from trimaran.storage.placement import read_placement, read_shard_map
 from trimaran.storage.queries import access_keys
+from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import AccessKey
 
 IDS_PER_MS = 1000
@@ -339,10 +340,11 @@ def _found_shard(store: DiskStore, restoration: Restoration, shard: int, layout:
     """Turn the restored state into that of a shard of a new, paused cluster, and return its membership."""
     at_ms, term = restoration.point.at_ms, restoration.point.part(shard).term + 1
     membership, shard_map = membership_of(layout, shard), layout.shard_map
+    stamp_ms = clock_ms(store) or at_ms  # cluster time, which may differ from the calendar and between shards
 
     def apply(operation: Operation) -> None:
         """Give each operation an entry of its own, because a level takes effect with the next entry."""
-        result = _apply(store, term, encode_entry(at_ms, [encode_item(0, 0, operation)]))
+        result = _apply(store, term, encode_entry(stamp_ms, [encode_item(0, 0, operation)]))
         assert result is not None
         if isinstance(outcome := result.applied[0].outcome, Refused):
             raise BackupError(f"the restored state cannot be paused ({outcome.code}): check this machine's clock")

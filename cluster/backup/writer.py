@@ -285,7 +285,7 @@ class Writer:
         reader.kept_after = snapshot.index if shard or summary.has_data_shards else reader.kept_after
         path = uploads.add("snapshots", msgspec.json.encode(snapshot), snapshot.index)
         start = ShardPoint(shard, uploads.finish()[path], [], snapshot.index, snapshot.term)
-        draft.tails[shard] = LogTail(uploads, start, max(leader.clock_ms, summary.clock_ms))
+        draft.tails[shard] = LogTail(uploads, start, max(leader.clock_ms, leader.calendar.date_of(summary.clock_ms)))
         draft.summaries.append(summary)
 
     def _keep_up(self, draft: _Draft) -> None:

@@ -33,7 +33,6 @@ from trimaran.cluster.client.full_stores import describe_shortage
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.leader.clock_wait import is_clock_refusal
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
@@ -353,7 +352,7 @@ class ShardClient(ControlClient):
 
     def _refuse(self, call: _Call, refusal: Refused) -> None:
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
-        if is_clock_refusal(refusal):
+        if refusal.code == DAMAGED and refusal.detail:  # a leader of release 0.3.0 is waiting for the wall clocks
             if not call.is_resent:
                 call.sent_to = None  # its only copy was not logged
             self._fail(call, refusal.detail)

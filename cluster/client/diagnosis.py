@@ -122,7 +122,7 @@ class Diagnosis:
         return [
             *(each for each in found if each.code != "node-unfit" or each.node not in explained),
             *find_full_stores(shard, status.nodes, reports),
-            *find_clock_problems({number: client.leader_report() for number, client in router.clients.items()}),
+            *find_clock_problems(client.leader_report() for client in router.clients.values()),
             *(Finding(each.code, each.severity, each.what, each.remedy, node=each.node) for each in notices),
         ]
 

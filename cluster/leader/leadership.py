@@ -17,7 +17,6 @@ from math import inf
 
 import msgspec
 
-from trimaran.cluster.leader.clock_wait import clock_refusal, depends_on_time
 from trimaran.cluster.leader.completion_waiters import CompletionWaiters, deadline_s
 from trimaran.cluster.leader.costly_requests import CostlyRequests
 from trimaran.cluster.leader.disk_space import (
@@ -38,7 +37,7 @@ from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.presence import Consumer
-from trimaran.cluster.raft.clock import ClockMismatch, ClusterClock
+from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
@@ -54,7 +53,6 @@ from trimaran.storage.operations.entry import (
     Outcome,
     encode_entry,
     encode_item,
-    encode_outcome,
     is_query,
 )
 from trimaran.storage.operations.messages import MessageStatus
@@ -97,9 +95,10 @@ class Leadership:
         tuning: Tuning,
         check_level: Callable[[Operation], Outcome | None],
         is_subscribed: Callable[[Consumer], bool],
+        is_announced: Callable[[Consumer], bool],
     ) -> None:
         """`check_level` returns the outcome of a request that the cluster's level decides on its own, or None."""
-        self._check_level, self._is_subscribed = check_level, is_subscribed
+        self._check_level, self._is_announced = check_level, is_announced
         self.term = engine.current_term
         self._engine, self._store, self._clock = engine, store, clock
         self._outbox, self._disk_space = outbox, disk_space
@@ -189,19 +188,12 @@ class Leadership:
         if now_s < self.lingers_until_s:
             return
         at_ms = self._clock.now_ms()
-        mismatch = self._clock.mismatch
-        is_waiting = mismatch is not None and mismatch.is_waiting
-        is_work_due = not is_waiting and self._scheduled_work.next_ms() <= at_ms
+        is_work_due = self._scheduled_work.next_ms() <= at_ms
         if not (self._has_pending or is_work_due or self.receives.are_due(now_s, at_ms)):
             return
         is_full = not self._disk_space.may_accept_data(self._engine.membership.voters, now_s)
-        items: list[bytes | memoryview] = []
-        if mismatch is not None and is_waiting:
-            self._refuse_pending(mismatch)
-            requests = self._refuse_chosen(self._due_requests(now_s, at_ms, is_full), mismatch)
-        else:
-            requests = self._due_requests(now_s, at_ms, is_full)
-            items += self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")
+        requests = self._due_requests(now_s, at_ms, is_full)
+        items: list[bytes | memoryview] = [*self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")]
         if not (requests or items):
             return
         is_data_entry = not items and all(request.inner.only_moves_messages for request in requests)
@@ -216,25 +208,6 @@ class Leadership:
             self._data_entries.add(index)
         if not self._has_pending:
             self.lingers_until_s = now_s + self._tuning.linger_s
-
-    def _refuse_pending(self, mismatch: ClockMismatch) -> None:
-        """Refuse the new requests that depend on time, before a receive is parked or a publish is routed."""
-        for key, request in list(self._pending.items()):
-            if depends_on_time(request.inner):
-                del self._pending[key]
-                self._outbox.reply(request, clock_refusal(mismatch))
-
-    def _refuse_chosen(self, requests: list[GatewayRequest], mismatch: ClockMismatch) -> list[GatewayRequest]:
-        """Refuse the requests from before the wait for the wall clocks that depend on time. Return the others."""
-        accepted = []
-        for request in requests:
-            if not depends_on_time(request.inner):
-                accepted.append(request)
-                continue
-            if request.receive is not None:
-                self.receives.release_claim(request.receive)
-            self._outbox.reply(request, clock_refusal(mismatch))
-        return accepted
 
     @property
     def _has_pending(self) -> bool:
@@ -283,8 +256,7 @@ class Leadership:
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
-        if not self._clock.is_waiting:
-            self._scheduled_work.start_searches(at_ms)
+        self._scheduled_work.start_searches(at_ms)
         self._matching.run()
         routed = self._router.routed
         while routed:
@@ -359,11 +331,10 @@ class Leadership:
             if receive is not None:
                 self.receives.release_claim(receive)
             if receive is None or type(outcome) is not Received or receive.only_wait:
-                self._outbox.reply_encoded(request, applied.encoded, b"")
+                self._outbox.reply(request, outcome, b"", applied.encoded)
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)
-                encoded = applied.encoded if held is outcome else encode_outcome(held)
-                self._outbox.reply_encoded(request, encoded, block)
+                self._outbox.reply(request, held, block, applied.encoded if held is outcome else b"")
                 for retry in self.receives.dispatcher.pop_by_key(request.key):
                     self._enqueue(retry)
             elif self._has_moved(receive.queue):
@@ -414,7 +385,7 @@ class Leadership:
                 )
             elif type(operation) is ListWaiting and type(outcome) is WaitingList:
                 outcome = self.receives.dispatcher.waiting(operation.queue, self._monotonic())
-            self._outbox.reply_encoded(request, encode_outcome(outcome), block)
+            self._outbox.reply(request, outcome, block)
         elif self.receives.awaits_indexing(request, receive):
             return False
         elif find_queue(self._store, receive.queue) is None:
@@ -429,10 +400,10 @@ class Leadership:
         return True
 
     def _find_abandoned_leases(self, query: FindAbandonedLeases) -> Outcome:
-        present = {name for name in query.consumers if self._is_subscribed((query.queue, name))}
+        present = {name for name in query.consumers if self._is_announced((query.queue, name))}
         absent = [name for name in query.consumers if name not in present]
         found, _ = answer(self._store, FindAbandonedLeases(query.queue, absent, query.start))
-        return AbandonedLeases(found.claims, found.resume, sorted(present)) if type(found) is AbandonedLeases else found
+        return msgspec.structs.replace(found, present=sorted(present)) if isinstance(found, AbandonedLeases) else found
 
     def _dry_run(self, request: GatewayRequest, query: PreviewPublish | PreviewRedrive) -> Resumable[None]:
         """Answer a dry run, which matches messages against filters, when its turn comes."""
@@ -461,7 +432,7 @@ class Leadership:
         if self._has_pending and self._engine.may_propose and self._engine.confirmed_since() > -inf:
             return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.dispatcher.next_deadline_s, self.completion_waiters.next_deadline_s)
-        if self._due_ms < inf and self._clock.anchored and not self._clock.is_waiting:
+        if self._due_ms < inf and self._clock.anchored:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
         return max(wakeup_s, self.lingers_until_s)
 

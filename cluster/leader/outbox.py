@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.network.wire import FRAME_BYTES_MAX, MemberChangeResponse
 from trimaran.cluster.raft.messages import Message
+from trimaran.storage.instants import Calendar
 from trimaran.storage.operations.entry import ITEM_HEADER, Outcome, encode_outcome
 
 
@@ -30,6 +31,8 @@ class Outbox:
         self._messages: list[tuple[str, Message]] = []
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
         self._changes: list[tuple[object, MemberChangeResponse]] = []
+        self.calendar = Calendar()
+        """The applied calendar. Outcomes leave with dates instead of cluster times."""
         self.answer_bytes = 0
         """Total size of the outcomes that are waiting to be sent."""
 
@@ -40,15 +43,14 @@ class Outbox:
         else:
             self._messages.append((node, message))
 
-    def reply(self, request: GatewayRequest, outcome: Outcome) -> None:
-        """Queue the outcome of a request."""
-        self.reply_encoded(request, encode_outcome(outcome), b"")
-
-    def reply_encoded(self, request: GatewayRequest, outcome: bytes, block: bytes) -> None:
-        """Queue the encoded outcome of a request, with the block of messages that belongs to it."""
-        header = ITEM_HEADER.pack(request.session, request.seq, len(outcome), len(block))
-        self._answers.setdefault(request.gateway, []).append((header, outcome, block))
-        self.answer_bytes += len(outcome) + len(block)
+    def reply(self, request: GatewayRequest, outcome: Outcome, block: bytes = b"", encoded: bytes = b"") -> None:
+        """Queue the outcome of a request, with its block of messages. `encoded` saves encoding it again."""
+        if self.calendar.steps:
+            encoded = encode_outcome(self.calendar.convert(outcome))
+        encoded = encoded or encode_outcome(outcome)
+        header = ITEM_HEADER.pack(request.session, request.seq, len(encoded), len(block))
+        self._answers.setdefault(request.gateway, []).append((header, encoded, block))
+        self.answer_bytes += len(encoded) + len(block)
 
     def reply_to_changes(self, answers: Iterable[tuple[object, MemberChangeResponse]]) -> None:
         """Queue the responses to membership changes."""

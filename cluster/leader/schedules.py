@@ -20,6 +20,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.limits import SCHEDULE_CATCH_UP_MAX, SCHEDULE_LATE_MS
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import FireSchedule
@@ -49,7 +50,8 @@ class Occurrences:
 
     def next_ms(self) -> int | None:
         """Return the cluster time at which a schedule is next due, or None if none is or a proposal is in flight."""
-        return None if self._is_in_flight else next_alarm_ms(self._state)
+        date_ms = None if self._is_in_flight else next_alarm_ms(self._state)
+        return date_ms and read_calendar(self._state).instant_of(date_ms)
 
     def due(self, now_ms: int, cause: str) -> list[bytes]:
         """Return the items to propose now. `cause` is the reason why messages cannot be sent, or empty."""
@@ -57,6 +59,7 @@ class Occurrences:
         if due_ms is None or due_ms > now_ms:
             return []
         items: list[bytes] = []
+        date_ms = now_ms + read_calendar(self._state).offset_ms
         steps_left, bytes_left = _STEPS_MAX, _BYTES_MAX
         routing = set(self._routing)
         while self._routed and bytes_left > 0:
@@ -64,10 +67,10 @@ class Occurrences:
             self._routing.discard(name)
             items.append(item)
             bytes_left -= len(item)
-        for schedule in due_schedules(self._state, now_ms, routing):
+        for schedule in due_schedules(self._state, date_ms, routing):
             if steps_left <= 0 or bytes_left <= 0 or len(self._routing) >= _ROUTING_MAX:
                 break
-            operation, steps = occurrence(schedule, now_ms, cause)
+            operation, steps = occurrence(schedule, date_ms, cause)
             steps_left -= steps
             block = b""
             if operation.occurrence_ms:
@@ -97,7 +100,7 @@ class Occurrences:
 
 
 def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSchedule, int]:
-    """Return the operation to propose for a due schedule, and the number of fire times that were computed."""
+    """Return the operation for a schedule that is due at the date `now_ms`, and the number of computed fire times."""
     name, version, due_ms = schedule.name, schedule.version, schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
@@ -106,7 +109,10 @@ def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSc
             name, version, due_ms, NEVER, error=f"the leader cannot parse this schedule ({error}): save it again"
         ), 1
     if not due_ms:
-        return FireSchedule(name, version, 0, _next(timing, schedule.after_ms)), 1
+        first_ms = _next(timing, schedule.after_ms)
+        if first_ms == schedule.last_ms:  # it was sent before the calendar stepped back
+            first_ms = _next(timing, first_ms)
+        return FireSchedule(name, version, 0, first_ms), 1
     missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
     if due_ms > missed_ms:
         return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, error=cause), 1
@@ -129,7 +135,7 @@ def timing_of(plan: Plan) -> Timing:
 
 
 def next_times(schedule: Schedule, count: int) -> list[int]:
-    """Return a schedule's next `count` fire times in cluster milliseconds; none if it is paused or does not parse."""
+    """Return a schedule's next `count` fire times in calendar milliseconds; none if it is paused or does not parse."""
     if schedule.plan.paused or schedule.next_ms == NEVER:
         return []
     try:

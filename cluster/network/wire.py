@@ -21,8 +21,8 @@ import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
-from trimaran.cluster.raft.clock import ClockMismatch
 from trimaran.cluster.raft.messages import SnapshotChunk, SnapshotRequest
+from trimaran.storage.instants import Calendar, Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import OutcomeT_co, Query
@@ -97,7 +97,7 @@ class ScrubReport(msgspec.Struct, frozen=True):
     bytes: int = 0
     passes: int = 0
     began_ms: int = 0
-    ended_ms: int = 0
+    ended_ms: Instant = 0
     damages: int = 0
     repairs: int = 0
     disagreement: str | None = None
@@ -156,6 +156,16 @@ that its cluster was founded. unusable: its store does not open.
 """
 
 
+class ClockMismatch(msgspec.Struct, array_like=True, frozen=True):
+    """From a leader of release 0.3.0: the wall clocks are `ahead_s` ahead of cluster time, or behind if negative.
+
+    wait_s: for how long it still refuses sends and receives because of that, or None if it serves.
+    """
+
+    ahead_s: int
+    wait_s: int | None = None
+
+
 class Report(msgspec.Struct, array_like=True, frozen=True):
     """A replica's status, which it sends to gateways on every change and periodically.
 
@@ -175,7 +185,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     size limit, and not to the disk.
     blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
     cannot connect between a blank node and any other, so they learn of each other only from these.
-    clock_mismatch: on a leader, set while the wall clocks are far from cluster time.
+    clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it lastingly differs.
     """
 
     node: str
@@ -206,6 +216,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     blank_peers: list[str] = []
     initialized_peers: list[str] = []
     clock_mismatch: ClockMismatch | None = None
+    clock_skews_s: dict[str, int] = {}
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -424,8 +435,9 @@ class BackupLogRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
 class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     """The requested entries as (term, payload), or None if the replica `node` cannot supply them.
 
-    is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its cluster time.
+    is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its calendar time.
     data_shards: in shard 0, those of the applied map. is_encrypted: whether its store is.
+    calendar: gives the dates of the entries.
     """
 
     number: int
@@ -436,6 +448,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     clock_ms: int = 0
     data_shards: list[int] = []
     is_encrypted: bool = False
+    calendar: Calendar = Calendar()
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):

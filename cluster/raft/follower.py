@@ -121,6 +121,7 @@ class FollowerRole:
 
     def _respond(self, node: str, message: AppendEntries, *, ok: bool, match_index: int = 0, part_end: int = 0) -> None:
         host = self._host
+        clock_ms = host.cluster_time_ms()
         response = AppendResponse(
             self._core.current_term,
             ok,
@@ -131,8 +132,9 @@ class FollowerRole:
             host.wall_ms(),
             host.has_space(),
             self._trust.is_trusted,
-            host.cluster_time_ms(),
+            clock_ms,
             part_end,
+            0 if clock_ms else host.estimate_time_ms(),
         )
         host.send(node, response)
 

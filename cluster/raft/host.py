@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from trimaran.cluster.raft.journal import ConflictError
-from trimaran.cluster.raft.messages import Message
+from trimaran.cluster.raft.messages import AppendResponse, Message
 from trimaran.cluster.raft.tuning import Tuning
 
 
@@ -26,6 +26,9 @@ class Host(Protocol):
     def cluster_time_ms(self) -> int:
         """Return the cluster time, or 0 if it is unknown. Every `AppendEntries` and `AppendResponse` carries it."""
 
+    def estimate_time_ms(self) -> int:
+        """Return an estimate of the cluster time, which a follower reports while that is unknown."""
+
     def on_leader_time(self, clock_ms: int) -> None:
         """Handle the cluster time that the leader sent with an `AppendEntries`."""
 
@@ -35,7 +38,7 @@ class Host(Protocol):
     def has_space(self) -> bool:
         """Return whether the disk has enough free space, which a follower reports in every response."""
 
-    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+    def on_follower_status(self, node: str, response: AppendResponse) -> None:
         """Handle, on the leader, the clocks and the disk state that the follower `node` reported."""
 
     def choose_cluster(self, node: str | None) -> str | None:

@@ -161,7 +161,7 @@ class LeaderRole:
             core.match_index[node] = max(core.match_index[node], message.match_index) if message.trusted else 0
             if message.trusted:
                 core.last_response_s[node] = now_s
-        self._host.on_follower_status(node, message.wall_ms, message.clock_ms, message.has_space)
+        self._host.on_follower_status(node, message)
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
         """Return whether `message` is an ack from a responsive, trusted voter for which no entry is due."""

@@ -64,6 +64,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     has_space: whether this replica's disk has enough free space.
     wall_ms, clock_ms: this replica's wall clock, and its cluster time (0 if unknown).
     part_end: bytes received of the entry after `match_index`, if the request carried a part of it.
+    estimate_ms: while it has no cluster time, its estimate of that (`cluster.raft.clock`).
     """
 
     urgent: ClassVar[bool] = False
@@ -78,6 +79,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     trusted: bool
     clock_ms: int = 0
     part_end: int = 0
+    estimate_ms: int = 0
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):

@@ -27,6 +27,7 @@ from trimaran.cluster.raft.messages import Message, SnapshotChunk
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 from trimaran.storage.placement import find_ownership, read_shard_map
 
@@ -180,10 +181,9 @@ class BackupSource:
                 entries.append((entry.term, entry.payload))
                 left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
         is_current = engine.is_leader and engine.has_applied_own_term
-        clock_ms, shards, is_encrypted = self._clock.stamp_ms(), self._data_shards(), self._store.is_encrypted
-        return BackupLogResponse(
-            request.number, engine.name, entries, engine.applied_index, is_current, clock_ms, shards, is_encrypted
-        )
+        calendar, shards, is_encrypted = read_calendar(self._store), self._data_shards(), self._store.is_encrypted
+        status = (engine.applied_index, is_current, calendar.date_of(self._clock.now_ms()), shards, is_encrypted)
+        return BackupLogResponse(request.number, engine.name, entries, *status, calendar)
 
     def _continues(self, request: BackupLogRequest) -> bool:
         """Whether the applied log continues the backup's. After a rollback of the disks it is shorter, or differs.
@@ -196,8 +196,8 @@ class BackupSource:
         if request.expected is None or request.after < engine.first_index:
             return True
         (term, at_ms), entry = request.expected, engine.entry(request.after)
-        is_later = entry.payload[0] == ENTRY_KIND and ENTRY_HEADER.unpack_from(entry.payload)[1] > at_ms
-        return entry.term == term and not is_later
+        stamp_ms = ENTRY_HEADER.unpack_from(entry.payload)[1] if entry.payload[0] == ENTRY_KIND else 0
+        return entry.term == term and read_calendar(self._store).date_of(stamp_ms) <= at_ms
 
     def _send(self, name: str, chunk: Message) -> None:
         assert isinstance(chunk, SnapshotChunk)

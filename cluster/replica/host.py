@@ -34,7 +34,8 @@ class ReplicaHost:
     is_last_entry: Callable[[bytes], bool] | None = None
     """For a copy in a split: whether an entry is the fence, at which the copy stops."""
     is_subscribed: Callable[[Consumer], bool] = lambda consumer: False
-    """Reports the presence of a consumer (`cluster.presence`)."""
+    is_announced: Callable[[Consumer], bool] = lambda consumer: False
+    """These report the presence of a consumer (`cluster.presence`)."""
     metrics: ReplicaMetrics = field(default_factory=ReplicaMetrics)
     """These and `scrub_counters` belong to the process, and outlive a replica."""
     scrub_counters: ScrubCounters = field(default_factory=ScrubCounters)

@@ -33,7 +33,7 @@ from trimaran.cluster.network.wire import (
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import ConflictError
-from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, ResetApproved, ResetRequest
+from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Digest, Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.backup_source import BackupSource
 from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
@@ -48,6 +48,7 @@ from trimaran.cluster.replica.upgrades import Upgrades
 from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
@@ -57,7 +58,7 @@ from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 
 POLL_S = 0.1
-"""Interval at which a leader compares the wall clocks, and at which every replica measures its free disk space."""
+"""Interval at which a replica reads its clocks, and measures its free disk space."""
 
 
 class Replica:
@@ -87,6 +88,7 @@ class Replica:
         self.shard_map = read_shard_map(store)
         """The applied shard map. It is empty except in shard 0."""
         self._outbox = Outbox(host.post, host.answer, host.answer_change)
+        self._outbox.calendar = read_calendar(store)
         self._disk_space = ClusterDiskSpace(reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
@@ -149,7 +151,7 @@ class Replica:
             self._connected.discard(node)
             self._health.disconnected(node)
             self.engine.disconnected(node)
-            self.clock.forget_wall_clock(node)
+            self._timekeeper.wall_clocks.forget(node)
             self._disk_space.disconnected(node)
 
         self._inbox.append(on_disconnect)
@@ -245,7 +247,7 @@ class Replica:
         if refusal is not None:
             return LocalReadResponse(request.number, refusal, b"", 0, None)
         outcome, block = answer(self._store, request.query)
-        since_s = self._staleness.since_s
+        outcome, since_s = self._outbox.calendar.convert(outcome), self._staleness.since_s
         staleness_ms = None if since_s == -inf else max(0, round(1000 * (self._monotonic() - since_s)))
         return LocalReadResponse(request.number, outcome, block, self.engine.applied_index, staleness_ms)
 
@@ -339,8 +341,7 @@ class Replica:
         return now_s if is_batch_full else now_s + self._tuning.follower_defer_s
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
-        self._timekeeper.check()
-        if self.clock.is_compared and now_s >= self.backups.holds.until_s:
+        if now_s >= self.backups.holds.until_s:
             leadership.propose(now_s)
         leadership.answer_reads()
         self.engine.replicate_to_majority()
@@ -350,7 +351,7 @@ class Replica:
     @property
     def _is_serving(self) -> bool:
         """Whether this leader may timestamp and propose entries."""
-        return self.clock.is_compared and self.engine.may_propose and self.engine.confirmed_since() > -inf
+        return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
 
     def _read_inbox(self) -> None:
         inbox, self._inbox, self._appends = self._inbox, [], 0
@@ -359,6 +360,8 @@ class Replica:
 
     def _commit(self) -> None:
         """Make the tick durable, and only then send the messages that depend on it."""
+        if self.clock.boot_offset_ms > self._timekeeper.boot_offset_ms_max:
+            self._timekeeper.poll()
         engine, begun_s = self.engine, self._monotonic()
         self._store.commit(engine.commit_index)
         if engine.last_index != engine.durable_index:  # a tick without entries does not measure the disk
@@ -372,6 +375,7 @@ class Replica:
         term = self._leadership.term if self._leadership is not None else 0
         if term != (engine.current_term if engine.is_leader else 0):
             self.scrub.stop_leading()
+            self._timekeeper.start_term()
             self._leadership = None
             if engine.is_leader:
                 self._disk_space.start_term(self._connected, self._monotonic())
@@ -386,24 +390,24 @@ class Replica:
                     tuning=self._tuning,
                     check_level=self._levels.check,
                     is_subscribed=self._host.is_subscribed,
+                    is_announced=self._host.is_announced,
                 )
         return self._leadership
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
-        self._timekeeper.check()
-        # A level raise depends on time. The decision after a migration does not, and nothing is served before it.
-        if self._is_serving and (self._upgrades.holds_requests or not self.clock.is_waiting):
+        if not self.clock.anchored:
+            self._timekeeper.resume()
+        if self._is_serving:
             self._upgrades.propose(self.clock.now_ms(), now_s)
         if self._upgrades.holds_requests:
             return
         leadership.hand_over_if_disk_full(now_s)
         leadership.refresh_scheduled_work()
         if self._is_serving and now_s >= self.backups.holds.until_s:
+            self._timekeeper.propose()
             leadership.propose(now_s)
-            if not self.clock.is_waiting:
-                self._timekeeper.log_time_if_idle()
-                if (marker := self.scrub.due(self.clock.now_ms(), now_s)) is not None:
-                    self.scrub.proposed(self.engine.propose(marker), marker)
+            if (marker := self.scrub.due(self.clock.now_ms(), now_s)) is not None:
+                self.scrub.proposed(self.engine.propose(marker), marker)
         leadership.answer_reads()
         self._outbox.reply_to_changes(leadership.changes.advance())
 
@@ -436,6 +440,8 @@ class Replica:
         self._levels.is_founding = False
         if result.is_upgrade:
             self._upgrades.reload()
+        if result.is_calendar_changed:
+            self._outbox.calendar = read_calendar(self._store)
         if result.is_placement_changed:
             self.shard_map = read_shard_map(self._store)
             self._store.request_compaction()  # a split leaves a part of every file dead, and is meant to free space
@@ -448,11 +454,15 @@ class Replica:
 
     def cluster_time_ms(self) -> int:
         """Return the cluster time, or 0 if it is unknown."""
-        return self.clock.stamp_ms()
+        return self.clock.now_ms()
+
+    def estimate_time_ms(self) -> int:
+        """Return an estimate of the cluster time."""
+        return self._timekeeper.estimate_ms()
 
     def on_leader_time(self, clock_ms: int) -> None:
         """Synchronize the cluster clock with the leader's."""
-        self.clock.observe(clock_ms)
+        self.clock.set(clock_ms)
 
     def wall_ms(self) -> int:
         """Return this machine's wall clock."""
@@ -472,10 +482,10 @@ class Replica:
             raise error
         self._host.on_conflict(node, str(error))
 
-    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+    def on_follower_status(self, node: str, response: AppendResponse) -> None:
         """Record the clocks and the disk state that a follower reported."""
-        self._timekeeper.on_follower_clocks(node, wall_ms, clock_ms)
-        self._disk_space.update_peer(node, has_space, self._monotonic())
+        self._timekeeper.on_response(node, response)
+        self._disk_space.update_peer(node, response.has_space, self._monotonic())
         self.engine.last_choice = self._disk_space.full_peers
 
     def on_snapshot_rejected(self) -> None:
@@ -523,7 +533,7 @@ class Replica:
     def report(self) -> Report:
         """Return the report for gateways. It does not read the store, so it cannot hit damage."""
         engine, health, disk_space = self.engine, self._health, self._disk_space
-        has_time = self.clock.anchored or self.clock.is_waiting
+        has_time, scrub = self.clock.anchored, self.scrub.counters.report(self.scrub.disagreement, health.damaged_nodes)
         serving = engine.is_leader and not health.must_step_down and engine.confirmed_since() > -inf and has_time
         return Report(
             self.name,
@@ -537,7 +547,7 @@ class Replica:
             engine.membership.cluster,
             engine.memberships.version,
             is_removed=engine.is_removed,
-            scrub=self.scrub.counters.report(self.scrub.disagreement, health.damaged_nodes),
+            scrub=self._outbox.calendar.convert(scrub),
             access_index=self._access_index,
             shortage=disk_space.shortage,
             release=__version__,
@@ -549,7 +559,7 @@ class Replica:
             snapshot_error=engine.snapshot_error,
             store_state=store_state(engine, health.cause, self._staleness),
             is_at_size_limit=disk_space.size_limit is not None,
-            clock_mismatch=self.clock.mismatch if engine.is_leader else None,
+            clock_skews_s=self._timekeeper.wall_clocks.skews_s,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

@@ -8,6 +8,7 @@ from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.cluster.raft.engine import Engine
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.queries.summary import clock_ms, dead_lettered_count, queue_count
 
 
@@ -30,7 +31,7 @@ def shard_metrics(
         room_bytes=store.available_bytes(),
         queues=queue_count(store),
         given_up=dead_lettered_count(store),
-        clock_ms=clock_ms(store),
+        clock_ms=read_calendar(store).date_of(clock_ms(store)),
         taking_trouble=engine.snapshot_error is not None,
     )
 

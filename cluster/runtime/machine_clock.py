@@ -1,9 +1,11 @@
-"""This machine's uptime, and whether its wall clock is synchronized."""
+"""This machine's boot and uptime, and whether its wall clock is synchronized."""
 
 from __future__ import annotations
 
 import os
 import time
+
+BOOT_ID_FILE = "/proc/sys/kernel/random/boot_id"
 
 TIME_ERROR = 5
 """The state that adjtimex(2) returns for a clock that is not synchronized. Setting the clock by hand causes it too."""
@@ -14,6 +16,15 @@ TIMESYNCD_FILE = "/run/systemd/timesync/synchronized"
 """The file that systemd-timesyncd touches after every synchronization."""
 TIMESYNCD_POLL_S = 2100
 """Upper bound on the default interval between two synchronizations of systemd-timesyncd."""
+
+
+def boot_id() -> str:
+    """Return the kernel's random name for this boot, or an empty string if it is not available."""
+    try:
+        with open(BOOT_ID_FILE, encoding="ascii") as file:
+            return file.read().strip()
+    except OSError:
+        return ""
 
 
 def uptime_s() -> float:

@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import SEALED_SIGNING_LEVEL, SNS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
@@ -51,7 +52,7 @@ class GetAwsState(Returns["AwsState"], frozen=True, tag=111):
 class AwsState(msgspec.Struct, array_like=True, frozen=True, tag=111):
     """The shared values."""
 
-    upgraded_ms: int
+    upgraded_ms: Instant
     """Cluster time at which the state reached level 8; 0 if the cluster was created at level 8 or later."""
     signing_key: SigningKey | None
 
@@ -59,7 +60,7 @@ class AwsState(msgspec.Struct, array_like=True, frozen=True, tag=111):
 class AwsStateWithSequences(AwsState, frozen=True, tag=114):
     """The shared values from level 9 on."""
 
-    sequences_ms: int = 0
+    sequences_ms: Instant = 0
     """When the cluster reached that level; 0 if it began there."""
 
 

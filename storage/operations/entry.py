@@ -70,10 +70,10 @@ from trimaran.storage.operations.search import (
     StuckQuery,
 )
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Settled, SettleOperation
+from trimaran.storage.operations.settle import EndLeases, Settled, SettleOperation
 from trimaran.storage.operations.shards.operations import ShardOperation, ShardOutcome, ShardQuery
 from trimaran.storage.operations.tags import check_tags
-from trimaran.storage.operations.timers import RunTimers, TimersRun
+from trimaran.storage.operations.timers import RunTimers, SetCalendar, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, Traits, check_traits, fixed_cost
 from trimaran.storage.operations.transactions import Committed, Transaction
@@ -183,6 +183,7 @@ Change = (
     | Keyed
     | Forget
     | RunTimers
+    | SetCalendar
     | FireSchedule
     | StepRedrive
     | StepIndexing
@@ -191,6 +192,7 @@ Change = (
     | CreateSigningKey
     | AddSigningKey
     | DeactivateConsumer
+    | EndLeases
     | ReportPushHealth
     | BackupOperation
     | ShardOperation

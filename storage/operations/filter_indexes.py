@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
@@ -54,7 +55,7 @@ class FilterIndexInfo(msgspec.Struct, array_like=True, frozen=True):
 
     filter: str
     filter_on: Literal["attributes", "body"]
-    used_ms: int
+    used_ms: Instant
     """When a consumer last received with it."""
     unindexed: int
     """An upper bound on the newest messages that remain to be matched. Some may be removed or matched already."""

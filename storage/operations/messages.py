@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
@@ -155,10 +156,10 @@ class MessageInfo(msgspec.Struct, array_like=True, frozen=True):
     state: str
     """One of "ready", "leased", "delayed" and "dead"."""
     attempts: int
-    sent_ms: int
-    due_ms: int
+    sent_ms: Instant
+    due_ms: Instant
     """When its lease or delay ends; 0 if it has neither."""
-    last_ms: int = 0
+    last_ms: Instant = 0
     """When it was last delivered."""
     consumer: str = ""
     """The consumer of the last delivery."""
@@ -175,7 +176,7 @@ class FinalState(msgspec.Struct, array_like=True, frozen=True):
     - "forgotten": it was acked, or the record of another ending has expired.
     - "unborn": no message has had this id since the queue was created.
     """
-    at_ms: int = 0
+    at_ms: Instant = 0
     """When it left the queue; 0 if unknown."""
     why: str = ""
     queue: str = ""
@@ -195,7 +196,7 @@ class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=34):
 class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
     """Events of one message, the oldest first."""
 
-    sent_ms: int
+    sent_ms: Instant
     here: bool
     """Whether the message is still in its queue."""
     events: list[Event]
@@ -227,7 +228,7 @@ class Reason(msgspec.Struct, array_like=True, frozen=True):
     """A reason why a message is not delivered."""
 
     code: str
-    until_ms: int = 0
+    until_ms: Instant = 0
     """Until when the reason applies; 0 if unknown."""
     detail: str = ""
     """The consumer, group or limit that blocks the message."""

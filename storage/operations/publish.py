@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
@@ -79,7 +80,7 @@ class Published(msgspec.Struct, array_like=True, frozen=True, tag=11):
     message_id: int
     """The id of the first message in the topic. The others have consecutive ids."""
     count: int
-    at_ms: int
+    at_ms: Instant
     """When they were published, by cluster time."""
     routed: list[Routed]
     """The destinations, in order of subscription. A message that is not listed reached no queue."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import (
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
@@ -178,18 +179,18 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
 
     queue: str
     settings: QueueSettings
-    created_ms: int
+    created_ms: Instant
     ready: int
     leased: int
     delayed: int
     bytes: int
     """The total size of the bodies and properties of its messages."""
     dead: int = 0
-    changed_ms: int = 0
+    changed_ms: Instant = 0
     """When its settings last changed; 0 if never."""
     active: str = ""
     """The active consumer of a single-active queue."""
-    oldest_ms: int = 0
+    oldest_ms: Instant = 0
     """When the longest-waiting ready message became ready; 0 if there is none, or if this was not requested."""
     filter_indexes: list[FilterIndexInfo] = []
     """The consumer filters in use. Only `GetQueue` fills this in."""

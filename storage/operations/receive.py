@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN, PRESENCE_LEVEL, PUSH_LEVEL, RECEIVE_LIMITS_LEVEL
 from trimaran.storage.limits import (
     ACCESS_KEY_ID_MAX,
@@ -130,8 +131,8 @@ class MessageMetadata(msgspec.Struct, array_like=True, frozen=True):
     group: str = ""
     key: str = ""
     dedup_id: str = ""
-    expires_ms: int = 0
-    first_ms: int = 0
+    expires_ms: Instant = 0
+    first_ms: Instant = 0
     """When the messages were first delivered; 0 if never."""
     dead: DeadLetterInfo | None = None
     """The dead-letter details, if they were dead-lettered."""
@@ -150,7 +151,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True):
     count: int
     attempt: int
     """The delivery attempt, counted from 1."""
-    sent_ms: int
+    sent_ms: Instant
     about: MessageMetadata | None = None
     """None if all options have their defaults."""
 
@@ -159,7 +160,7 @@ class Received(msgspec.Struct, array_like=True, frozen=True, tag=6):
     """The leased messages. Their bodies are in the accompanying block."""
 
     token: int
-    until_ms: int
+    until_ms: Instant
     """When the lease ends, by cluster time."""
     deliveries: list[Delivery]
     indexing: bool = False

@@ -6,6 +6,7 @@ import re
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, RETRY_DEAD_LETTER_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
@@ -247,9 +248,9 @@ class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
     count: int
     first_id: int
     last_id: int
-    first_ms: int
+    first_ms: Instant
     """When the first of them was dead-lettered."""
-    last_ms: int
+    last_ms: Instant
     """When the last of them was dead-lettered."""
 
 

@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import (
     BROWSE_BY_STATE_LEVEL,
     LEVEL_MIN,
@@ -142,7 +143,7 @@ class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     message_id: int
     state: str
     """As in `MessageInfo`."""
-    sent_ms: int
+    sent_ms: Instant
     by: str
     """The field that matched: "id", "key", "consumer" or "content"."""
     excerpt: str = ""
@@ -174,8 +175,8 @@ class Holder(msgspec.Struct, array_like=True):
     consumer: str
     leased: int
     message_id: int
-    since_ms: int
-    until_ms: int
+    since_ms: Instant
+    until_ms: Instant
 
 
 class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
@@ -205,8 +206,17 @@ class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=150):
     present: list[str] = []
 
 
+class AbandonedLeasesWithExpiries(AbandonedLeases, frozen=True, tag=181):
+    """The leases from level 10 on."""
+
+    expiries: list[int] = []
+    """For each claim, when its lease ends. These are for `EndLeases`, so they stay in cluster time."""
+
+
 SearchQuery = SearchMessages | SearchContent | ListHolders | ListWaiting | BrowseByState | FindAbandonedLeases
-SearchOutcome = MessagesFound | ContentFound | HolderList | WaitingList | Browsed | AbandonedLeases
+SearchOutcome = (
+    MessagesFound | ContentFound | HolderList | WaitingList | Browsed | AbandonedLeases | AbandonedLeasesWithExpiries
+)
 
 
 # --- stuck work: blocked FIFO groups, messages that keep failing, and failing schedules -------------------------------
@@ -244,9 +254,9 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
     """As in `MessageInfo`."""
     failures: int
     """The number of deliveries that ended without an ack."""
-    since_ms: int
+    since_ms: Instant
     """For a failing message, its first delivery. For a blocked group, the time since which later messages wait."""
-    due_ms: int
+    due_ms: Instant
     """The end of its lease or delay; 0 if it is ready."""
     group: str
     consumer: str
@@ -277,7 +287,7 @@ class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
     topic: str
     cause: str
     """A refusal code, or a sentence from the leader."""
-    last_sent_ms: int
+    last_sent_ms: Instant
     """The time of its last successful run; 0 if there was none."""
     has_ended: bool
     """Whether it will never run again."""

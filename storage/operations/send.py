@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
@@ -51,7 +52,7 @@ class SentRun(msgspec.Struct, array_like=True, frozen=True):
     count: int
     duplicate: bool
     """Whether they are duplicates. If so, the ids are those of the originals."""
-    sent_ms: int = 0
+    sent_ms: Instant = 0
     """When they were sent. For duplicates, this is derived from the queue's current deduplication window."""
 
 
@@ -61,7 +62,7 @@ class Sent(msgspec.Struct, array_like=True, frozen=True, tag=5):
     message_id: int
     """The id of the first new message. The others have consecutive ids."""
     count: int
-    at_ms: int
+    at_ms: Instant
     """When they were sent, by cluster time."""
     runs: list[SentRun] = []
     """The result for each message, in order. Empty unless some were duplicates."""

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import END_LEASES_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     CHUNK_MESSAGES_MAX,
@@ -146,6 +146,34 @@ class Extend(Command["Settled"], frozen=True, tag=8):
     def is_valid(self) -> bool:
         """See `Command`."""
         return 0 <= self.lease_ms <= HOLD_MS_MAX and _are_valid(self.claims) and _are_notes(self.notes)
+
+
+def _cost_of_ending(operation: EndLeases, layout: QueueLayout) -> int:
+    return _cost_of_claims(Extend(operation.queue, operation.claims, 0), layout)
+
+
+class EndLeases(Command["Settled"], frozen=True, tag=181):
+    """End leases as if they had expired, unless they have changed since they were found. Those count as stale."""
+
+    traits = CommandTraits(
+        END_LEASES_LEVEL,
+        Right.ADMINISTER,
+        Scope.QUEUE,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=True,
+        cost=_cost_of_ending,
+    )
+
+    queue: str
+    claims: list[Claim]
+    expiries: list[int]
+    """For each claim, the cluster time at which its lease was to end (`AbandonedLeases`)."""
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return len(self.expiries) == len(self.claims) and _are_valid(self.claims)
 
 
 class Settled(msgspec.Struct, array_like=True, frozen=True, tag=7):

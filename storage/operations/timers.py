@@ -1,11 +1,12 @@
-"""The operation that runs due timers."""
+"""The leader's operations that keep time: running due timers, and setting the calendar."""
 
 from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
-from trimaran.storage.operations.command import Command
+from trimaran.storage.levels import CALENDAR_LEVEL, LEVEL_MIN
+from trimaran.storage.limits import TIME_END_MS
+from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
 from trimaran.storage.rights import Right
 
@@ -31,3 +32,24 @@ class TimersRun(msgspec.Struct, array_like=True, frozen=True, tag=8):
     """The number of timer steps that were run."""
 
     steps: int
+
+
+class SetCalendar(Command[Done], frozen=True, tag=180):
+    """Set how far the calendar is ahead of cluster time from now on (`storage.instants`). No duration changes."""
+
+    traits = CommandTraits(
+        CALENDAR_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=False,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
+
+    offset_ms: int
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return abs(self.offset_ms) <= TIME_END_MS

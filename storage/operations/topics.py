@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
@@ -214,7 +215,7 @@ class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=39):
 
     topic: str
     fifo: bool
-    created_ms: int
+    created_ms: Instant
     subscriptions: int
     """The number of subscriptions."""
     published: int
@@ -238,7 +239,7 @@ class SubscriptionInfo(msgspec.Struct, array_like=True, frozen=True):
     filter: str
     filter_on: Literal["attributes", "body"]
     enveloped: bool
-    created_ms: int
+    created_ms: Instant
     queue_exists: bool
     """Whether the queue exists and is compatible with the topic."""
     version: int
@@ -269,7 +270,7 @@ class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=42):
 class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
     """The queues to which one message was routed."""
 
-    at_ms: int
+    at_ms: Instant
     routed: list[Routed]
 
 

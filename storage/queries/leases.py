@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import END_LEASES_LEVEL, read_level
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
+from trimaran.storage.operations.search import AbandonedLeases, AbandonedLeasesWithExpiries, FindAbandonedLeases
 from trimaran.storage.operations.settle import Claim
 
 SEGMENTS_LOOKED_AT = 2000
@@ -21,11 +22,13 @@ def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refuse
     prefix = keys.lane_prefix(keys.lane_of(keys.TIMER_CHUNK, keys.u32(queue.number)))
     consumers = set(query.consumers)
     claims, unseen, looked_at = list[Claim](), queue.leased if consumers else 0, 0
+    expiries, resume = list[int](), None
     for key, _ in state.scan(prefix, query.start):
         if not unseen:  # the remaining timers are those of delays, of which there may be millions
             break
         if looked_at >= SEGMENTS_LOOKED_AT:
-            return AbandonedLeases(claims, key[len(prefix) :])
+            resume = key[len(prefix) :]
+            break
         due_ms, _, subject = keys.read_timer(key)
         number, chunk_id = keys.read_chunk_subject(subject)
         record = state.get(keys.chunk_key(number, chunk_id))
@@ -37,4 +40,7 @@ def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refuse
                 unseen -= segment.count
                 if segment.consumer in consumers:
                     claims.append(Claim(segment.token, chunk_id + segment.first, segment.count))
-    return AbandonedLeases(claims)
+                    expiries.append(due_ms)
+    if read_level(state) < END_LEASES_LEVEL:
+        return AbandonedLeases(claims, resume)
+    return AbandonedLeasesWithExpiries(claims, resume, [], expiries)

@@ -17,9 +17,10 @@ from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import Filter, FilterScope
+from trimaran.storage.instants import Calendar
 from trimaran.storage.levels import read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, REDRIVE_LOOK_BYTES_MAX, REDRIVE_LOOK_SEGMENTS_MAX
-from trimaran.storage.lookup import find_queue, read_messages, segments_after
+from trimaran.storage.lookup import find_queue, read_calendar, read_messages, segments_after
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.redrive import (
     DeadLetterGroup,
@@ -76,12 +77,12 @@ class DeadLetterFilter:
         parts = _compiled(chosen.attributes, "attributes", level), _compiled(chosen.body, "body", level)
         self._parts = [each for each in parts if each]
 
-    def matches_details(self, segment: Segment, budget: Budget) -> bool:
+    def matches_details(self, segment: Segment, calendar: Calendar, budget: Budget) -> bool:
         """Whether the dead-letter details of a segment match."""
         if self._dead is None:
             return True
         dead = None if segment.redriven else segment.dead
-        verdict = self._dead.evaluate({} if dead is None else dead_fields(dead))
+        verdict = self._dead.evaluate({} if dead is None else dead_fields(calendar.convert(dead)))
         budget.spend(verdict.steps)
         return verdict.matched
 
@@ -153,7 +154,7 @@ class _Scan:
 
     def _scan_segments(self, queue: Queue, until_id: int, choose: Callable[[Segment], str]) -> bool:
         """Scan the segments in order. Returns whether the scan is complete."""
-        segments_left = REDRIVE_LOOK_SEGMENTS_MAX
+        segments_left, calendar = REDRIVE_LOOK_SEGMENTS_MAX, read_calendar(self._state)
         for chunk_id, chunk, segment in segments_after(self._state, queue, self.upto):
             first = max(segment.first, self.upto + 1 - chunk_id)
             end = min(segment.first + segment.count, until_id - chunk_id)
@@ -163,7 +164,9 @@ class _Scan:
                 return False
             segments_left -= 1
             name = choose(segment)
-            if not name or (self._wanted is not None and not self._wanted.matches_details(segment, self._budget)):
+            if not name or (
+                self._wanted is not None and not self._wanted.matches_details(segment, calendar, self._budget)
+            ):
                 self._advance(chunk_id + end - 1, end - first)
             elif not self._inspect(chunk_id, chunk, segment, first, end, name):
                 return False

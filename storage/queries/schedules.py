@@ -28,7 +28,7 @@ def find_schedule(state: State, name: str) -> Schedule | None:
 
 
 def next_alarm_ms(state: State) -> int | None:
-    """Return the cluster time at which the next schedule is due."""
+    """Return the calendar time at which the next schedule is due."""
     found = state.first(keys.ALARMS)
     return None if found is None else keys.read_alarm(found[0])[0]
 

@@ -15,7 +15,7 @@ from itertools import islice
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES
-from trimaran.storage.lookup import find_queue, state_of
+from trimaran.storage.lookup import find_queue, read_calendar, state_of
 from trimaran.storage.operations.search import (
     FailingSchedule,
     FailingSchedules,
@@ -47,6 +47,7 @@ def answer(state: State, query: StuckQuery) -> StuckOutcome:
 
 def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
     found, bytes_left = list[StuckQueue](), PAGE_BYTES
+    before_ms = read_calendar(state).instant_of(query.blocked_before_ms)
     for name in query.queues:
         if bytes_left <= 0:
             break
@@ -56,7 +57,7 @@ def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
             found.append(StuckQueue(name, None, None))
             continue
         sample = _Sample(state, queue)
-        found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(query.blocked_before_ms)))
+        found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(before_ms)))
         bytes_left -= sample.read_bytes
     return StuckMessages(found)
 

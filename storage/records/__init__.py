@@ -9,7 +9,7 @@ types may not, because stores of older releases are decoded with them.
     n NUMBER             Queue      a queue: settings, counts, the next message id
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
-    B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, and the start of their retention
+    B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, the start of their retention, their `at`
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
     g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)
     h NUMBER GROUP       Group      a group that has messages: how many are in flight, and where its mark is
@@ -24,7 +24,7 @@ types may not, because stores of older releases are decoded with them.
     E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
     C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
     j NAME               Schedule   a schedule: its plan and the results of its runs
-    a DUE NAME           -          an alarm: the leader fires the schedule at DUE (cluster milliseconds)
+    a DUE NAME           -          an alarm: the leader fires the schedule at DUE (calendar milliseconds)
     z NUMBER TASK        Redrive    a task that moves dead letters of a queue
     Z DUE NUMBER TASK    -          the task's next step is due at DUE; the leader proposes it, not a timer
     t NAME               Topic      a topic: its number, counts, the id of the next published message
@@ -58,6 +58,7 @@ types may not, because stores of older releases are decoded with them.
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
     Vs                   u64        when an existing cluster was raised to level 9
+    Vc                   Calendar   the steps of the calendar against cluster time; absent if there were none
     Vb                   LastBackup the newest restore point that a backup process has reported
     Vr                   Restore    present only in a cluster that was restored from a backup
     Vm                   ShardMap   only in shard 0, once a change of the shards has been requested
@@ -114,6 +115,8 @@ Timers by kind:
     W NUMBER FILTER  delete an unused filter index and its marks
     X NUMBER CHUNK   expire the chunk's messages
     Y NUMBER         delete old histories of removed messages
+    a (NUMBER CHUNK) update the due times of messages with `at` from this chunk on, after a step of the calendar
+    j (NAME)         plan the schedules from NAME on again, after a step of the calendar backwards
 
 Invariants, checked by the model test after every step:
 
@@ -163,6 +166,7 @@ from trimaran.storage.records.messages import (
     RANK_DEFAULT,
     BlockSlice,
     Chunk,
+    DatedLifetime,
     DeadLetterInfo,
     Event,
     Extras,
@@ -232,6 +236,7 @@ __all__ = [
     "Chunk",
     "ConsumerFilter",
     "Counts",
+    "DatedLifetime",
     "DeadLetterInfo",
     "Dedup",
     "Event",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
+
 
 class Session(msgspec.Struct, array_like=True):
     """One run of a gateway process."""
@@ -43,7 +45,7 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
     queues: list[str]
     """Patterns for the queue names that the key may access."""
     note: str = ""
-    created_ms: int = 0
+    created_ms: Instant = 0
 
 
 class Quota(msgspec.Struct, array_like=True, frozen=True):
@@ -75,8 +77,8 @@ class Registration(msgspec.Struct, array_like=True):
     id: str
     name: str
     type: str
-    created_ms: int
-    seen_ms: int = 0
+    created_ms: Instant
+    seen_ms: Instant = 0
     """When it last sent or received a message, to the minute; 0 if never."""
     owner: str = ""
     """The access key that registered it."""

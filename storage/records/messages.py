@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
+
 RANK_DEFAULT = 9
 """The rank of priority 0."""
 
@@ -24,10 +26,10 @@ class DeadLetterInfo(msgspec.Struct, array_like=True, frozen=True):
     none.
     """
     consumer: str
-    sent_ms: int
-    first_ms: int
-    last_ms: int
-    at_ms: int
+    sent_ms: Instant
+    first_ms: Instant
+    last_ms: Instant
+    at_ms: Instant
     """When they were dead-lettered."""
     expired: int = 0
     """The number of consecutive moves on expiry without a delivery in between."""
@@ -145,6 +147,15 @@ class Lifetime(msgspec.Struct, array_like=True):
     """When the chunk's lifetime timer is due; 0 if none is set."""
 
 
+class DatedLifetime(Lifetime):
+    """A `Lifetime` of messages that were delayed until a date. Written from level 10 on, and only for such messages."""
+
+    at_ms: int = 0
+    """The date, in calendar time."""
+    due_ms: int = 0
+    """The `Segment.due_ms` of the messages that still wait for it."""
+
+
 class Forward(msgspec.Struct, array_like=True, frozen=True):
     """`count` messages moved to the queue `number`, with ids from `message_id` on. See `storage.work.forwards`."""
 
@@ -159,7 +170,7 @@ class Event(msgspec.Struct, array_like=True, frozen=True):
 
     first: int
     count: int
-    at_ms: int
+    at_ms: Instant
     what: str
     who: str = ""
     why: str = ""
@@ -194,7 +205,7 @@ class Note(msgspec.Struct, array_like=True, frozen=True):
 
 
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
-decode_lifetime = msgspec.msgpack.Decoder(Lifetime).decode
+decode_lifetime = msgspec.msgpack.Decoder(DatedLifetime).decode
 decode_forward = msgspec.msgpack.Decoder(Forward).decode
 decode_history = msgspec.msgpack.Decoder(History).decode
 decode_note = msgspec.msgpack.Decoder(Note).decode

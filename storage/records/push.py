@@ -6,6 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
+
 Format = Literal["body", "message"]
 TargetState = Literal["active", "throttled", "failing", "probing", "disabled"]
 """throttled: it has asked for a pause. failing: several requests in a row have failed. probing: the endpoint is
@@ -29,9 +31,9 @@ class Health(msgspec.Struct, array_like=True, frozen=True):
     state: TargetState = "active"
     reason: str = ""
     """The cause of the last failure; empty after a success."""
-    since_ms: int = 0
+    since_ms: Instant = 0
     """When the target left the state "active"; 0 while it is in it."""
-    resume_ms: int = 0
+    resume_ms: Instant = 0
     """The end of the pause that the endpoint has asked for; 0 if there is none."""
 
 
@@ -40,7 +42,7 @@ class PushTarget(msgspec.Struct, array_like=True, frozen=True):
 
     queue: str
     settings: PushSettings
-    created_ms: int
+    created_ms: Instant
     version: int = 0
     """Set to a new, unique number by every change of the target or of its queue's settings, but not by a report."""
     health: Health = Health()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.options import Plan
 from trimaran.storage.settings import Rate
 
@@ -12,12 +13,12 @@ NEVER = -1
 
 
 class Schedule(msgspec.Struct, array_like=True):
-    """A schedule: its plan and the results of its runs."""
+    """A schedule: its plan and the results of its runs. The times of runs are in calendar time."""
 
     name: str
     plan: Plan
-    created_ms: int
-    changed_ms: int
+    created_ms: Instant
+    changed_ms: Instant
     version: int = 1
     """Incremented whenever the plan changes."""
     next_ms: int = 0
@@ -33,7 +34,7 @@ class Schedule(msgspec.Struct, array_like=True):
     skipped_ms: int = 0
     last_ms: int = 0
     """The scheduled time of the last message. It was sent at `last_sent_ms`."""
-    last_sent_ms: int = 0
+    last_sent_ms: Instant = 0
     last_id: int = 0
     """The id of the last message, in the queue with the number `last_number`."""
     last_number: int = 0
@@ -41,7 +42,7 @@ class Schedule(msgspec.Struct, array_like=True):
     """The first scheduled time of the most recent series of omitted runs."""
     error: str = ""
     """Why the last run failed, at `error_ms`; empty if it succeeded."""
-    error_ms: int = 0
+    error_ms: Instant = 0
     owner: str = ""
     """The access key that created it."""
 
@@ -76,7 +77,7 @@ class Redrive(msgspec.Struct, array_like=True):
     rate: Rate | None
     undoes: int
     """The task that this one undoes; 0 if it is not an undo."""
-    started_ms: int
+    started_ms: Instant
     messages: int
     """The number of messages when the task started. Their ids are below `until_id`."""
     until_id: int
@@ -84,7 +85,7 @@ class Redrive(msgspec.Struct, array_like=True):
     """"running", "done", "cancelled", or "stopped" because of `cause` (a refusal code) at the queue `detail`."""
     cause: str = ""
     detail: str = ""
-    ended_ms: int = 0
+    ended_ms: Instant = 0
     step: int = 0
     """The number of steps applied."""
     target: int = 0
@@ -97,7 +98,7 @@ class Redrive(msgspec.Struct, array_like=True):
     """The number of matching messages that were skipped because they were leased."""
     targets: list[Moved] = []
     """The moved messages, by destination queue. For an undo, the messages to move back."""
-    due_ms: int = 0
+    due_ms: Instant = 0
     """When the next step is due; 0 if there is none."""
     served_us: int = 0
     """The theoretical arrival time of its rate limit (`storage.work.rates`)."""

@@ -6,6 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Instant
+
 
 class Topic(msgspec.Struct, array_like=True):
     """A topic."""
@@ -79,7 +81,7 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
     """The message that was published to a fifo topic with a dedup id. From level 8 on."""
 
     message_id: int
-    at_ms: int
+    at_ms: Instant
     external_id: str = ""
     """See `storage.operations.publish.Publish.external_ids`."""
 
@@ -100,7 +102,7 @@ class SealedSigningKey(msgspec.Struct, array_like=True, frozen=True):
     """The private key, encrypted with a seal key (`api.access.signing`). Empty once the key has been replaced."""
     certificate: bytes
     """X.509 in PEM."""
-    expires_ms: int = 0
+    expires_ms: Instant = 0
     """Cluster time until which the certificate of a replaced key is served."""
 
     def is_served(self, now_ms: int) -> bool:

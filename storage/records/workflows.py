@@ -18,6 +18,7 @@ from typing import Literal, get_args
 
 import msgspec
 
+from trimaran.storage.instants import Instant
 from trimaran.storage.limits import WORKFLOW_NODE_BYTES
 from trimaran.storage.options import Options
 
@@ -81,7 +82,7 @@ class Workflow(msgspec.Struct, array_like=True):
     name: str
     size: int
     """The number of its nodes, of which `uploaded` are stored."""
-    created_ms: int
+    created_ms: Instant
     steps: list[int]
     """The number of steps in each `NodeState`."""
     phase: Phase = Phase.UPLOADING
@@ -92,13 +93,13 @@ class Workflow(msgspec.Struct, array_like=True):
     """The size of its chunks."""
     ending: Ending | None = None
     """The final status, which was decided at `ended_ms`. Parallel steps may still be running."""
-    ended_ms: int = 0
+    ended_ms: Instant = 0
     cause: int = NO_NODE
     """The step whose failure decided the final status."""
     is_cancelled: bool = False
-    expires_ms: int = 0
+    expires_ms: Instant = 0
     """When it is deleted, in the phases `UPLOADING` and `KEPT`."""
-    due_ms: int = 0
+    due_ms: Instant = 0
     """The due time of its timer; 0 if it has none."""
     reserved_bytes: int = 0
     """The size that quotas count at least while it is uploaded."""

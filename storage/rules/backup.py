@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import BACKUP_LEVEL, SKIPPED_IDS_LEVEL
+from trimaran.storage.levels import BACKUP_LEVEL, CALENDAR_LEVEL, SKIPPED_IDS_LEVEL
 from trimaran.storage.operations.backup import BackupOperation, ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.refusals import MALFORMED, Refused
@@ -28,7 +28,10 @@ def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:
     match operation:
         case RecordBackup():
             last = find_last_backup(work.state) or LastBackup(0, 0)
-            backup = LastBackup(max(last.at_ms, operation.at_ms), operation.every_ms or last.every_ms)
+            at_ms = max(last.at_ms, operation.at_ms)
+            if work.level >= CALENDAR_LEVEL:  # after a step back, a date in the future would hide overdue backups
+                at_ms = min(at_ms, work.date_ms)
+            backup = LastBackup(at_ms, operation.every_ms or last.every_ms)
             work.state.put(keys.LAST_BACKUP_KEY, records.encode(backup))
         case ForgetBackups():
             work.state.delete(keys.LAST_BACKUP_KEY)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
-from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DeadLetterInfo, Extras, Lifetime, Queue, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DatedLifetime, DeadLetterInfo, Extras, Queue, Segment
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import activity, forwards, history, lifetimes, workflow_steps
@@ -175,7 +175,7 @@ def move(
     target.next_id += count
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:
-        lifetimes.write(work, target.number, message_id, Lifetime(ttl_ms))
+        lifetimes.write(work, target.number, message_id, DatedLifetime(ttl_ms))
     workflow_steps.moved(chunk, target, message_id)
     new_chunk = work.add_chunk(target, message_id, moved)
     if not target.retention_due_ms:

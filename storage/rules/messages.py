@@ -9,6 +9,7 @@ import msgspec
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
 from trimaran.storage.levels import LIFETIMES_LEVEL
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation
@@ -19,8 +20,9 @@ from trimaran.storage.operations.refusals import (
     QUEUE_NOT_FOUND,
     Refused,
 )
-from trimaran.storage.records import NO_EXTRAS, Chunk, Lifetime, Queue, RetentionStart, Segment
+from trimaran.storage.records import NO_EXTRAS, Chunk, Queue, RetentionStart, Segment
 from trimaran.storage.work import activity, history, lifetimes
+from trimaran.storage.work.calendar_time import lifetime_for
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import isolate
@@ -101,7 +103,9 @@ def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chu
     extras = chunk.extras or NO_EXTRAS
     is_moved_in_time = operation.at_ms >= 0 or operation.delay_ms >= 0
     if is_moved_in_time:
-        due_ms = operation.at_ms if operation.at_ms >= 0 else work.now_ms + operation.delay_ms
+        due_ms = work.now_ms + operation.delay_ms
+        if operation.at_ms >= 0:
+            due_ms = read_calendar(work.state).instant_of(operation.at_ms) if operation.at_ms else 0
         segment.due_ms, segment.ready_ms = (due_ms, 0) if due_ms > work.now_ms else (0, work.now_ms)
     if work.level < LIFETIMES_LEVEL and (operation.ttl_ms >= 0 or (is_moved_in_time and segment.due_ms)):
         start_ms = segment.due_ms if segment.due_ms > 0 else work.now_ms
@@ -133,7 +137,11 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
         expires_ms = start_ms + ttl_ms
     extras = msgspec.structs.replace(extras, expires_ms=expires_ms)
     chunk.extras = None if extras == NO_EXTRAS else extras
-    lifetimes.write(work, queue.number, operation.message_id, Lifetime(ttl_ms, [RetentionStart(0, 1, work.now_ms)]))
+    lifetime = lifetimes.read(work, queue.number, operation.message_id)
+    if max(operation.at_ms, operation.delay_ms) >= 0:
+        lifetime = lifetime_for(work, ttl_ms, operation.at_ms, chunk.segments[0].due_ms)
+    lifetime.ttl_ms, lifetime.starts = ttl_ms, [RetentionStart(0, 1, work.now_ms)]
+    lifetimes.write(work, queue.number, operation.message_id, lifetime)
 
 
 def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:

@@ -8,6 +8,8 @@ and by whichever leader.
 
 from __future__ import annotations
 
+from itertools import islice
+
 import msgspec
 
 from trimaran.storage import keys, records
@@ -60,8 +62,8 @@ def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
         if refused is not None:
             return refused
         work.shard.schedules += 1
-        _write(work, Schedule(name, plan, work.now_ms, 0, after_ms=work.now_ms, owner=operation.owner))
-        return SchedulePut(True, True, 0, work.now_ms)
+        _write(work, Schedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
+        return SchedulePut(True, True, 0, work.date_ms)
     return _change(work, schedule, plan)
 
 
@@ -77,24 +79,39 @@ def _change(work: UnitOfWork, schedule: Schedule, plan: Plan) -> SchedulePut:
     if schedule.plan == plan:
         return SchedulePut(False, False, schedule.next_ms, schedule.after_ms)
     _cancel_alarm(work, schedule)
-    _replan(schedule, plan, work.now_ms)
+    _replan(work, schedule, plan)
     _write(work, schedule)
     return SchedulePut(False, True, schedule.next_ms, schedule.after_ms)
 
 
-def _replan(schedule: Schedule, plan: Plan, now_ms: int) -> None:
+def _replan(work: UnitOfWork, schedule: Schedule, plan: Plan) -> None:
     """Replace the plan. A new timing starts now. An unchanged one continues, and runs during a pause count as
     missed.
     """
     old, schedule.plan = schedule.plan, plan
     schedule.version += 1
-    schedule.changed_ms = now_ms
+    schedule.changed_ms = work.now_ms
     is_resumed = old.paused and not plan.paused
     if is_resumed:
-        schedule.resumed_ms = now_ms
+        schedule.resumed_ms = work.date_ms
     if old.timing != plan.timing or (is_resumed and plan.catch_up == "none"):
-        schedule.next_ms, schedule.after_ms = 0, now_ms
+        schedule.next_ms, schedule.after_ms = 0, work.date_ms
         schedule.caught_up = 0
+
+
+def replan_due(work: UnitOfWork, start: bytes, steps_max: int) -> int:
+    """Let up to `steps_max` schedules start from the date to which the calendar stepped back. Returns the steps."""
+    found, date_ms = list(islice(work.state.scan(keys.SCHEDULES, start), steps_max + 1)), work.date_ms
+    for schedule in [records.decode_schedule(record) for _, record in found[:steps_max]]:
+        if max(schedule.next_ms, schedule.after_ms, schedule.resumed_ms) > date_ms and schedule.next_ms != NEVER:
+            _cancel_alarm(work, schedule)
+            schedule.version += 1
+            schedule.next_ms, schedule.after_ms, schedule.caught_up = 0, date_ms, 0
+            schedule.resumed_ms = min(schedule.resumed_ms, date_ms)
+            _write(work, schedule)
+    for key, _ in found[steps_max:]:
+        work.set_timer(work.now_ms, keys.TIMER_SCHEDULES, key[1:])
+    return len(found[:steps_max])
 
 
 def delete_schedule(work: UnitOfWork, name: str) -> Outcome:

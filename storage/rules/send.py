@@ -8,6 +8,7 @@ import msgspec
 
 from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.refusals import (
     BODY_TOO_LARGE,
     DEDUP_ID_REQUIRED,
@@ -19,7 +20,7 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.options import Options
-from trimaran.storage.records import NO_EXTRAS, BlockSlice, Chunk, Extras, Lifetime, Queue, Segment
+from trimaran.storage.records import NO_EXTRAS, BlockSlice, Chunk, Extras, Queue, Segment
 from trimaran.storage.rules import dedup
 from trimaran.storage.rules.batches import (
     PLAIN,
@@ -34,6 +35,7 @@ from trimaran.storage.rules.batches import (
 from trimaran.storage.rules.capacity import ensure_capacity
 from trimaran.storage.rules.registrations import record_seen
 from trimaran.storage.work import activity, lifetimes
+from trimaran.storage.work.calendar_time import lifetime_for
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -155,7 +157,7 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
     sizes = struct.pack(f"<{count}I", *lengths)
     begin, end = block.places[first], block.places[first + count]
     blocks = BlockSlice(block.bodies.offset, len(block.sizes), first, count, begin, end - begin)
-    due_ms = _due_ms(queue, batch.options, work.now_ms)
+    due_ms = _due_ms(work, queue, batch.options)
     extras = _extras(work, queue, batch, due_ms, source)
     is_plain = extras is None and not due_ms
     tail_id = work.tails.get(queue.number) if is_plain else None
@@ -168,8 +170,9 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
         return
     rank = rank_of(queue.settings, batch.options.priority, work.now_ms)
     segment = Segment(0, count, due_ms=due_ms)
-    if batch.options.ttl_ms and work.level >= LIFETIMES_LEVEL:
-        lifetimes.write(work, queue.number, message_id, Lifetime(batch.options.ttl_ms))
+    ttl_ms, at_ms = batch.options.ttl_ms, batch.options.at_ms
+    if (ttl_ms or at_ms) and work.level >= LIFETIMES_LEVEL:
+        lifetimes.write(work, queue.number, message_id, lifetime_for(work, ttl_ms, at_ms, due_ms))
     work.add_chunk(queue, message_id, Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras))
     if is_plain:
         work.tails[queue.number] = message_id
@@ -179,12 +182,12 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
 
 def send_stored(work: UnitOfWork, queue: Queue, stored: Chunk, options: Options) -> int:
     """Add the single message of a chunk that is in no queue, without any check. Returns its id."""
-    message_id, due_ms = queue.next_id, _due_ms(queue, options, work.now_ms)
+    message_id, due_ms = queue.next_id, _due_ms(work, queue, options)
     queue.next_id += 1
     queue.counts.sent += 1
     queue.bytes += stored.blocks[0].size
-    if options.ttl_ms:
-        lifetimes.write(work, queue.number, message_id, Lifetime(options.ttl_ms))
+    if options.ttl_ms or options.at_ms:
+        lifetimes.write(work, queue.number, message_id, lifetime_for(work, options.ttl_ms, options.at_ms, due_ms))
     segments, rank = [Segment(0, 1, due_ms=due_ms)], rank_of(queue.settings, options.priority, work.now_ms)
     extras = _extras(work, queue, Batch(0, 1, options), due_ms, None)
     chunk = Chunk(stored.index, work.now_ms, stored.blocks, stored.sizes, segments, rank, extras)
@@ -204,12 +207,13 @@ def _extend(segments: list[Segment], first: int, count: int) -> None:
         segments.append(Segment(first, count))
 
 
-def _due_ms(queue: Queue, options: Options, now_ms: int) -> int:
+def _due_ms(work: UnitOfWork, queue: Queue, options: Options) -> int:
     """Return the earliest delivery time of a message, or 0 if it is ready now."""
     if options.at_ms:
-        return options.at_ms if options.at_ms > now_ms else 0
+        due_ms = read_calendar(work.state).instant_of(options.at_ms)
+        return due_ms if due_ms > work.now_ms else 0
     delay_ms = queue.settings.delay_ms if options.delay_ms < 0 else options.delay_ms
-    return now_ms + delay_ms if delay_ms else 0
+    return work.now_ms + delay_ms if delay_ms else 0
 
 
 def _extras(work: UnitOfWork, queue: Queue, batch: Batch, due_ms: int, source: Source | None) -> Extras | None:

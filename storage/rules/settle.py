@@ -13,7 +13,7 @@ from itertools import pairwise
 from trimaran.storage.levels import LATE_ACK_LEVEL
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
+from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
 from trimaran.storage.rules.dead_letters import backoff_ms, release
 from trimaran.storage.work import activity, forwards, history
@@ -61,6 +61,27 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
     if not stale or len(ends) == 1:
         return Settled(stale)
     return Settled(stale, [end - before for before, end in pairwise([0, *ends])])
+
+
+def end_leases(work: UnitOfWork, operation: EndLeases) -> Outcome:
+    """End the leases that are unchanged. An extension that has succeeded in the meantime therefore holds."""
+    queue = work.queue(operation.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    unchanged: list[Claim] = []
+    stale: list[int] = []
+    for claim, expiry_ms in zip(operation.claims, operation.expiries, strict=True):
+        others = set(range(claim.message_id, claim.message_id + claim.count))
+        for chunk, first, end in work.chunks_between(queue, claim.message_id, claim.count):
+            for segment in chunk.segments if chunk is not None and claim.token > 0 else ():
+                assert chunk is not None
+                ids = range(max(first, chunk.id + segment.first), min(end, chunk.id + segment.first + segment.count))
+                if ids and (segment.token, segment.due_ms) == (claim.token, expiry_ms):
+                    unchanged.append(Claim(claim.token, ids.start, len(ids)))
+                    others.difference_update(ids)
+        stale += sorted(others)
+    settle(work, Extend(operation.queue, unchanged, 0))
+    return Settled(stale)
 
 
 def _chunks_of(

@@ -17,12 +17,13 @@ from trimaran.storage.rules.idempotency import keys_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import delete_if_unused, free_name
 from trimaran.storage.rules.reordering import delays_due, mark_all, ranks_due, rate_due
+from trimaran.storage.rules.schedules import replan_due
 from trimaran.storage.rules.sessions import outcomes_due, session_due
 from trimaran.storage.rules.topic_dedup import topic_dedups_due
 from trimaran.storage.rules.workflows.cleanup import catalog_due
 from trimaran.storage.rules.workflows.enqueuing import unblock
 from trimaran.storage.rules.workflows.progress import workflow_due
-from trimaran.storage.work import activity, history, lanes, lifetimes
+from trimaran.storage.work import activity, calendar_time, history, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -104,6 +105,10 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             return ranks_due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_DELAYS:
             return delays_due(work, *keys.read_delays_subject(subject), steps_max)
+        case keys.TIMER_DATES:
+            return calendar_time.dates_due(work, subject, steps_max)
+        case keys.TIMER_SCHEDULES:
+            return replan_due(work, subject, steps_max)
         case keys.TIMER_HISTORY:
             history.delete(work, keys.history_key(*keys.read_chunk_subject(subject)))
         case keys.TIMER_EXPIRY:
@@ -125,9 +130,12 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
     if queue is None:  # the queue was purged or deleted, and another timer deletes its chunks
         work.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
         return 0
-    activity.touch(work, queue)
     with work.chunk(queue, chunk_id) as chunk:
+        if any(segment.token <= 0 and segment.due_ms == due_ms for segment in chunk.segments):
+            calendar_time.follow_calendar(chunk)
         ended = [segment for segment in chunk.segments if segment.due_ms == due_ms][:steps_max]
+        if ended:
+            activity.touch(work, queue)
         lifetimes.restart(chunk, [segment for segment in ended if segment.token <= 0], due_ms)
         for segment in ended:
             if segment.token > 0:
@@ -138,7 +146,7 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
                 segment.due_ms, segment.ready_ms = 0, due_ms
                 for over in lifetimes.split_by_expiry(chunk, [segment])[0]:
                     expire(chunk, over)
-    return len(ended) - 1
+    return max(0, len(ended) - 1)
 
 
 def _expire(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_max: int) -> int:

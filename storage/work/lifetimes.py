@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 
 from trimaran.storage import keys, records
 from trimaran.storage.levels import LIFETIMES_LEVEL
-from trimaran.storage.records import DEAD, NO_EXTRAS, Lifetime, RetentionStart, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, DatedLifetime, Lifetime, RetentionStart, Segment
 from trimaran.storage.settings import LIMITS
 from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.segments import isolate
@@ -32,16 +32,17 @@ _RETENTION_MS_MIN, _ = LIMITS["retention_ms"]
 # --- the record -------------------------------------------------------------------------------------------------------
 
 
-def read(work: Work, number: int, chunk_id: int) -> Lifetime:
+def read(work: Work, number: int, chunk_id: int) -> DatedLifetime:
     """Read the lifetime record of a chunk; an empty one if it has none."""
     found = work.state.get(keys.lifetime_key(number, chunk_id))
-    return Lifetime() if found is None else records.decode_lifetime(found)
+    return DatedLifetime() if found is None else records.decode_lifetime(found)
 
 
-def write(work: Work, number: int, chunk_id: int, lifetime: Lifetime) -> None:
+def write(work: Work, number: int, chunk_id: int, lifetime: DatedLifetime) -> None:
     """Write the lifetime record of a chunk. An empty one is not stored."""
-    if lifetime.ttl_ms or lifetime.starts or lifetime.check_ms:
-        work.state.put(keys.lifetime_key(number, chunk_id), records.encode(lifetime))
+    if lifetime.at_ms or lifetime.ttl_ms or lifetime.starts or lifetime.check_ms:
+        record = lifetime if lifetime.at_ms else Lifetime(lifetime.ttl_ms, lifetime.starts, lifetime.check_ms)
+        work.state.put(keys.lifetime_key(number, chunk_id), records.encode(record))
     else:
         work.state.delete(keys.lifetime_key(number, chunk_id))
 
@@ -56,12 +57,11 @@ def forget(work: Work, number: int, chunk_id: int) -> None:
             work.cancel_timer(check_ms, keys.TIMER_LIFETIME, keys.chunk_subject(number, chunk_id))
 
 
-def piece(lifetime: Lifetime, first: int, count: int) -> Lifetime:
+def piece(lifetime: DatedLifetime, first: int, count: int) -> DatedLifetime:
     """Return the lifetime record for a part of a chunk that is split off."""
     starts = _clipped(lifetime.starts, first, first + count)
-    return Lifetime(
-        lifetime.ttl_ms, [RetentionStart(each.first - first, each.end - first, each.at_ms) for each in starts]
-    )
+    starts = [RetentionStart(each.first - first, each.end - first, each.at_ms) for each in starts]
+    return DatedLifetime(lifetime.ttl_ms, starts, 0, lifetime.at_ms, lifetime.due_ms)
 
 
 def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[RetentionStart]:

@@ -38,7 +38,7 @@ def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk]
     lifetime = lifetimes.read(work, queue.number, chunk.id)
     with groups.keeping_place(chunk):
         chunk.remove_for_split()
-        for first, piece in pieces.items() if lifetime.ttl_ms or lifetime.starts else ():
+        for first, piece in pieces.items() if lifetime.ttl_ms or lifetime.starts or lifetime.at_ms else ():
             lifetimes.write(work, queue.number, chunk.id + first, lifetimes.piece(lifetime, first, piece.count))
         for first in sorted(pieces.keys() - set(apart)):
             work.add_chunk(queue, chunk.id + first, pieces[first], unindexed)

@@ -26,6 +26,7 @@ from trimaran.storage.limits import (
     PIECES_MAX,
     SESSION_WINDOW_MS,
 )
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
 from trimaran.storage.work import lanes, lifetimes, usage, workflow_steps
@@ -87,6 +88,7 @@ class UnitOfWork:
         """The keys of the lanes' turns that the entry has read or written."""
         self.is_upgrade = False
         """Whether the entry has changed the level or the migration record."""
+        self.is_calendar_changed = False
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""
@@ -104,6 +106,11 @@ class UnitOfWork:
     def level(self) -> int:
         """The level whose rules apply to the whole entry (`storage.levels`)."""
         return read_level(self.state)
+
+    @property
+    def date_ms(self) -> int:
+        """The entry's calendar time (`storage.instants`)."""
+        return self.now_ms + read_calendar(self.state).offset_ms
 
     def finish(self) -> None:
         """Write back all cached records at the end of the entry."""

@@ -28,7 +28,9 @@ class MemoryCluster:
         self.names, self.now_s, self.scrub, self.tuning = names, 1000.0, scrub, Tuning()
         self.wrong_ms = dict.fromkeys(names, 0)
         self.booted_s: dict[str, float] = {}
-        """When each machine booted. By default that is the start of its replica."""
+        """When each machine booted. By default, every start of its replica is a new boot."""
+        self.suspended_s = dict.fromkeys(names, 0.0)
+        """Time that only the boot clock of each machine has counted."""
         self.synchronized: set[str] = set()
         """The machines whose wall clock a time service vouches for."""
         self.level_max = dict.fromkeys(names, LEVEL_MAX)
@@ -73,8 +75,8 @@ class MemoryCluster:
         membership = membership or configured(self.names)
         booted_s = self.booted_s.get(name, self.now_s)
         clock = ClusterClock(
-            lambda: self.now_s,
-            uptime_s=lambda: self.now_s - booted_s,
+            lambda: self.now_s - booted_s + self.suspended_s[name],
+            boot_id=str(booted_s),
             is_synchronized=lambda: name in self.synchronized,
         )
         host = ReplicaHost(

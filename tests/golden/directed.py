@@ -40,9 +40,9 @@ from trimaran.storage.operations.push.queries import (
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Claim, Nack
+from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
 from trimaran.storage.operations.shards import operations as shards
-from trimaran.storage.operations.timers import RunTimers
+from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, ReadStepInput, ReadWorkflowResult
@@ -108,7 +108,7 @@ def scripts() -> list[Script]:
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
-    cases += (_push_targets, _http_subscriptions, _changed_delays)
+    cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases)
     return [case().script for case in cases]
 
 
@@ -561,6 +561,37 @@ def _changed_delays() -> Writer:
         log.after(1000, steps_max=2, times=6)
     log.do(Receive("q", 10, 0, 1))
     log.do(queues.PutQueue("q", QueueSettings(fifo=True), retroactive_delay=True), queues.PurgeQueue("q"))
+    log.after(0)
+    return log
+
+
+def _calendar_steps() -> Writer:
+    log = Writer("steps of the calendar", CALENDAR_STEPS_MAX=2)
+    log.do(RaiseLevel(10))
+    log.queue("q")
+    log.do(backup.RecordBackup(START_MS))
+    for name in "ab":
+        log.do(schedules.PutSchedule(name, Plan("q", b"", every_ms=MINUTE_MS)))
+        log.do(schedules.FireSchedule(name, 1, 0, START_MS + MINUTE_MS), session=0)
+    for options in ({"at_ms": START_MS + DAY_MS}, {"at_ms": START_MS + 5000, "ttl_ms": 1000}, {"delay_ms": DAY_MS}):
+        log.send("q", 3, **options)
+    log.do(messages.ChangeMessage("q", 2, priority=1), messages.ChangeMessage("q", 8, at_ms=START_MS + DAY_MS))
+    for offset_ms in (-2000, -DAY_MS, -DAY_MS, DAY_MS):
+        log.do(SetCalendar(offset_ms), backup.RecordBackup(START_MS), session=0)
+        log.send("q", at_ms=START_MS + MINUTE_MS)
+        log.after(5000, steps_max=2, times=8)
+    return log
+
+
+def _ended_leases() -> Writer:
+    log = Writer("leases that end only if unchanged")
+    log.do(RaiseLevel(10))
+    log.queue("q")
+    log.send("q", 4)
+    log.do(Receive("q", 4, MINUTE_MS, 1))
+    log.do(Extend("q", [Claim(1, 2, 1)], DAY_MS), Ack("q", [Claim(1, 4, 1)]))
+    for queue, expiries in (("none", [0]), ("q", []), ("q", [START_MS + MINUTE_MS])):
+        log.do(EndLeases(queue, [Claim(1, 1, 4)], expiries))
     log.after(0)
     return log
 

@@ -12,11 +12,13 @@ from trimaran.cluster import metrics
 from trimaran.cluster.network import wire
 from trimaran.cluster.raft import membership
 from trimaran.cluster.raft import messages as raft_messages
+from trimaran.cluster.raft.clock import ClockReference
 from trimaran.cluster.replica import identity
 from trimaran.storage import keys, machine, properties, records, settings
 from trimaran.storage import limits as _limits
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.instants import Calendar
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL, read_level
 from trimaran.storage.log import format as log_format
 from trimaran.storage.log.body_export import PartialEntry
@@ -92,6 +94,9 @@ STORED = {
     "record: history": records.History,
     "record: idempotency key": records.IdempotencyRecord,
     "record: lifetime": records.Lifetime,
+    "record: dated lifetime": records.DatedLifetime,
+    "record: calendar": Calendar,
+    "meta: clock reference": ClockReference,
     "record: membership": membership.Membership,
     "record: migration": records.Migration,
     "record: last backup": records.LastBackup,

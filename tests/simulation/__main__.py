@@ -21,8 +21,9 @@ import msgspec
 
 from tests.simulation.broken import BROKEN, UNBROKEN
 from tests.simulation.minimise import Minimiser
-from tests.simulation.plan import KINDS, SCENARIOS, Plan, make
+from tests.simulation.plan import CLOCK_KINDS, KINDS, SCENARIOS, Plan, make
 from tests.simulation.run import RunResult, run_plan
+from tests.simulation.safeguards import SEEDS_MIN, never_triggered
 
 LINES_MAX = 60
 """Number of transcript lines that are printed without `--transcript`."""
@@ -65,7 +66,10 @@ def _campaign(seeds: range, arguments: argparse.Namespace) -> int:
         f"{len(failures)} of {done} seeds failed: {simulated_s / 60:.0f} simulated minutes in {seconds:.0f} s, "
         f"{simulated_s / 60 / done:.1f} minutes and {seconds / done:.2f} s each\n"
     )
-    return 1 if failures else 0
+    untested = never_triggered(totals) if done >= SEEDS_MIN and not (faults or arguments.broken) else []
+    if untested:
+        sys.stdout.write(f"no seed has triggered these safeguards: {', '.join(untested)}\n")
+    return 1 if failures or untested else 0
 
 
 def digest(result: RunResult) -> str:
@@ -79,7 +83,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--seeds", default="0..99", help="one seed, or an inclusive range such as 0..99")
     parser.add_argument(
-        "--faults", default="", help=f"inject only these faults, comma-separated: {', '.join(KINDS | SCENARIOS)}"
+        "--faults",
+        default="",
+        help=f"inject only these faults, comma-separated: {', '.join(KINDS | CLOCK_KINDS | SCENARIOS)}",
     )
     parser.add_argument("--broken", choices=sorted(BROKEN), default="", help="break one rule")
     parser.add_argument("--first", action="store_true", help="stop at the first seed that fails")

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import statistics
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 
 import trimaran.cluster.client.client
-import trimaran.cluster.leader.leadership
-import trimaran.cluster.raft.clock
+import trimaran.cluster.replica.timekeeping
 import trimaran.storage.machine
 import trimaran.storage.rules.filter_indexes
 import trimaran.storage.rules.settle
@@ -23,6 +20,7 @@ from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.leader.dispatcher import Dispatcher
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
+from trimaran.cluster.leader.wall_clocks import WallClocks
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
@@ -159,6 +157,23 @@ def _refused_by_one(follower: Progress, prev_index: int, next_index: int) -> Non
     follower.probing = False
 
 
+# --- time -------------------------------------------------------------------------------------------------------------
+
+_set_clock = ClusterClock.set
+
+
+def _highest_of_majority(values: list[float], voters: int) -> float:
+    return max(values) if len(values) > voters // 2 else float("-inf")
+
+
+def _estimate_from_wall_clock(clock: ClusterClock, reference: Any, wall_ms: int, last_entry_ms: int, **_: bool) -> int:
+    return max(wall_ms, last_entry_ms)
+
+
+def _set_only_forwards(clock: ClusterClock, now_ms: int) -> None:
+    _set_clock(clock, now_ms and max(now_ms, clock.now_ms()))
+
+
 # --- rules above the log ----------------------------------------------------------------------------------------------
 
 _settle_chunk = trimaran.storage.rules.settle._settle_chunk
@@ -255,16 +270,11 @@ BROKEN: dict[str, Variant] = {
     "accepts-stale-receipts": Variant(patches={trimaran.storage.rules.settle: {"_settle_chunk": _settle_anybodys}}),
     "releases-keyed-lease": Variant(patches={ShardClient: {"_abandon": _abandon_all_alike}}),
     "uses-fastest-clock": Variant(
-        patches={
-            trimaran.cluster.raft.clock: {"statistics": SimpleNamespace(**{**vars(statistics), "median_low": max})}
-        }
+        patches={trimaran.cluster.replica.timekeeping: {"reached_by_majority": _highest_of_majority}}
     ),
-    "restarts-cluster-time": Variant(
-        patches={ClusterClock: {"observe": lambda self, ms: None, "catch_up": lambda self, ms: None}}
-    ),
-    "promises-on-old-time": Variant(
-        patches={trimaran.cluster.leader.leadership: {"depends_on_time": lambda operation: False}}
-    ),
+    "takes-steps-for-downtime": Variant(patches={ClusterClock: {"estimate_ms": _estimate_from_wall_clock}}),
+    "keeps-own-time": Variant(patches={ClusterClock: {"set": _set_only_forwards}}),
+    "never-steps-calendar": Variant(patches={WallClocks: {"compare": lambda *_: 0}}),
     "keeps-stale-filter-results": Variant(patches={trimaran.storage.rules.filter_indexes: {"_add_matches": _add_old}}),
     "skips-unindexed-messages": Variant(
         patches={trimaran.storage.rules.filter_indexes: {"end_of_indexed": lambda state, queue, filter_index: ID_END}}

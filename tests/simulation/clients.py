@@ -7,6 +7,7 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from tests.simulation.clock_faults import EVERY_MS, SCHEDULE, date_ms
 from tests.simulation.filters import FILTERS, PROPERTIES
 from tests.simulation.history import History, Hold
 from tests.simulation.levels import NEW_FEATURE
@@ -30,8 +31,10 @@ from trimaran.storage.operations.queues import (
 )
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import FILTER_LIMIT, Refused
+from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
+from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.settings import QueueSettings
 
 QUEUES = ("a", "b", "c")
@@ -104,14 +107,24 @@ class Client:
     async def keyed_producer(self) -> None:
         await self._produce(self.persist)
 
-    async def _produce(self, ask: Callable[[Operation, bytes], Awaitable[Reply | None]]) -> None:
+    async def dated_producer(self) -> None:
+        """Send messages for dates near the wall clocks', and keep a schedule."""
+        at_ms = date_ms(self.world) + self.rng.choice((-1000, 3000, 30_000, 4_000_000))
+        await self._produce(self.ask, Options(at_ms=at_ms, ttl_ms=self.rng.choice((0, 20_000))))
+        if SCHEDULE not in self.world.oracle.model.schedules.known:
+            await self.ask(PutQueue(SCHEDULE, QueueSettings(messages_max=3, overflow="drop_oldest")))
+            await self.ask(PutSchedule(SCHEDULE, Plan(SCHEDULE, b"scheduled", every_ms=EVERY_MS)))
+
+    async def _produce(
+        self, ask: Callable[[Operation, bytes], Awaitable[Reply | None]], options: Options | None = None
+    ) -> None:
         queue = self._queue()
         model = self.world.oracle.model.queues.get(queue)
         if model is not None and len(model.messages) > BACKLOG:
             return
         labels, block = self._batch()
         self.history.attempted.update(labels)
-        reply = await ask(Send(queue, len(labels)), block)
+        reply = await ask(Send(queue, len(labels), [Run(len(labels), options)] if options else []), block)
         if reply is not None and isinstance(reply.outcome, Sent):
             self.world.oracle.count("sends acknowledged")
         elif reply is not None and isinstance(reply.outcome, Refused) and reply.outcome.code == "queue_not_found":

@@ -100,6 +100,13 @@ class Disk:
             return self.store.checkpoint_index
         return 0 if self._rest is None else self._rest.checkpoint.applied[0]
 
+    @property
+    def last_index(self) -> int:
+        """The end of the log, whether or not a process is running."""
+        if self.store is not None:
+            return self.store.last_index
+        return 0 if self._rest is None else max([self.checkpoint_index, *self._rest.log])
+
     def flip(self, share: float) -> None:
         """Corrupt a fraction of the log entries. Data without its own checksum is left intact."""
         contents = self.store._committed() if self.store is not None else self._rest

@@ -13,7 +13,6 @@ from tests.simulation.disk import StepFault
 from tests.simulation.event_loop import Killed
 from tests.simulation.machines import RESTART_S, Machine, World
 from tests.simulation.plan import Event
-from trimaran.cluster.raft.clock import STABLE_S
 from trimaran.storage.base.protocols import StorageFailure
 
 MACHINES_MAX = 5
@@ -301,35 +300,7 @@ def wipe_sole_follower(world: World, machines: list[Machine], event: Event) -> N
     world.scheduler.later(1.0, lose)
 
 
-# --- clocks and disks -------------------------------------------------------------------------------------------------
-
-
-@fault
-def clock_jump(world: World, machines: list[Machine], event: Event) -> None:
-    """Set one machine's wall clock wrong for a while. Only one at a time, because two could move the median."""
-    machine = machines[0]
-    if any(other.jumped_s for other in world.machines.values()):
-        return
-    machine.skew_s += event.value
-    machine.jumped_s = event.value
-
-    def undo() -> None:
-        world.oracle.time.before_correction(world.scheduler.skipped_s + world.scheduler.now_s)
-        machine.skew_s -= machine.jumped_s
-        machine.jumped_s = 0.0
-
-    world.scheduler.later(10 * event.for_s, undo)
-
-
-@fault
-def downtime(world: World, machines: list[Machine], event: Event) -> None:
-    """Switch all machines off for `value` days. They start `for_s` before their uptime vouches for their clocks."""
-    for machine in world.machines.values():
-        world.crash(machine, power=True)
-        world.restore_power(machine)
-        machine.rebooted_s = machine.boot_s + world.scheduler.now_s * machine.pace - (STABLE_S - event.for_s)
-        world.boot_soon(machine)
-    world.scheduler.skipped_s += event.value * 86_400
+# --- disks ------------------------------------------------------------------------------------------------------------
 
 
 @fault

@@ -11,11 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
+from tests.simulation.cluster_time import PACE
 from tests.simulation.filters import FILTERS
 from trimaran.storage.block import StoredMessage
 
-SLEW = 0.012
-"""How much faster than true time cluster time may run, from slewing and clock drift."""
 SLACK_S = 0.05
 """Tolerance for rounding, and for sampling the cluster clock only periodically."""
 
@@ -34,8 +33,7 @@ class Hold:
 class History:
     """Records every message that is sent and delivered.
 
-    `leapt_s(since_s)` returns how far cluster time has jumped ahead of true time since then, apart from slewing. A
-    lagging clock is corrected by such a jump after all machines restart.
+    `leapt_s(since_s)` returns how far cluster time may have gained on true time since then, apart from slewing.
     """
 
     def __init__(self, violate: Callable[[str, str], None], leapt_s: Callable[[float], float]) -> None:
@@ -67,7 +65,7 @@ class History:
     def _check_order(self, before: Hold, hold: Hold, now_s: float) -> None:
         if before.attempt == hold.attempt and before.call != hold.call:
             self._violate("a lease is exclusive", f"attempt {hold.attempt} of {hold.label!r} has two holders")
-        early_s = before.since_s + before.hold_s * (1 - SLEW) - SLACK_S - now_s
+        early_s = before.since_s + before.hold_s * (1 - PACE) - SLACK_S - now_s
         if before.attempt < hold.attempt and early_s > 0 and early_s > self._leapt_s(before.since_s):
             self._violate(
                 "a lease is exclusive",

@@ -7,6 +7,7 @@ clock, random numbers, the store's disk, sockets and process exit are replaced u
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import secrets
 import signal
@@ -30,6 +31,7 @@ import trimaran.cluster.client.client
 import trimaran.cluster.client.links
 import trimaran.cluster.gateways
 import trimaran.cluster.leader.leadership
+import trimaran.cluster.leader.wall_clocks
 import trimaran.cluster.metrics
 import trimaran.cluster.network.peers
 import trimaran.cluster.replica.levels
@@ -47,6 +49,7 @@ from tests.simulation.levels import level_of
 from tests.simulation.network import Network, Socket
 from tests.simulation.oracle import Oracle
 from tests.simulation.plan import Plan
+from tests.simulation.safeguards import triggered_by
 from tests.storage.model.filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
@@ -66,6 +69,7 @@ from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.cluster.replica.timekeeping import REFERENCE_META
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.cluster.runtime.time_slices import TimeSlice
@@ -99,6 +103,8 @@ RETRYABLE = ("change_under_way", "no_majority_left", "no_heir", "too_many_member
 """Codes of membership refusals that are worth retrying."""
 INDEXING_MESSAGES_MAX = 8
 """Number of messages that a leader indexes for filters in one step."""
+STEP_WAIT_S = 8.0
+"""How long a step of the wall clocks must last before the calendar follows it."""
 HANG_S = 5.0
 """Timeout after which a client gives up on a machine without power."""
 
@@ -178,6 +184,9 @@ class Machine:
         self.boot_s = random.Random(f"boot {name}").uniform(10.0, 1e6)
         self.rebooted_s = 0.0
         """The reading of the monotonic clock from which the uptime counts."""
+        self.boots = self.clocks_read_in_boot = 0
+        self.has_stepped = False
+        """Whether the wall clock has gained on the boot clock since a replica with cluster time last read both."""
         self.shard: Process | None = None
         self.gateway: Process | None = None
         self.client: RecordingClient | None = None
@@ -189,6 +198,16 @@ class Machine:
         self.is_stopping = False
         self.rest_s = 0.0
         self.starts = 0
+
+    def step_clock(self, step_s: float) -> None:
+        """Set the wall clock."""
+        self.skew_s += step_s
+        self.has_stepped |= step_s > 0
+
+    def correct_clock(self) -> None:
+        """End a temporary error of the wall clock."""
+        self.step_clock(-self.jumped_s)
+        self.jumped_s = 0.0
 
     @property
     def is_up(self) -> bool:
@@ -221,7 +240,7 @@ class SimulatedTime:
     CLOCK_BOOTTIME = time.CLOCK_BOOTTIME
 
     def clock_gettime(self, clock: int) -> float:
-        """Return the time since the boot. No simulated machine is ever suspended."""
+        """Return the time since the boot."""
         assert clock == self.CLOCK_BOOTTIME
         process: Any = self._clockwork.current
         return self.monotonic() - process.machine.rebooted_s  # type: ignore[no-any-return]
@@ -252,6 +271,8 @@ class World:
         self.counts: dict[str, int] = {}
         self.tuning = variant.tuning(TUNINGS[plan.tuning])
         self.healed = 0
+        self.stepped_s = 0.0
+        """The sum of the lasting steps of all wall clocks."""
         self.story_over_s = 0.0
         """Only one scenario runs at a time (`tests.simulation.scenarios`)."""
         self.changes = 0
@@ -261,7 +282,16 @@ class World:
         self.has_foreign_nodes = False
         """Whether a node from another cluster is present, so that conflicts between replicas are expected."""
         oracle.time.true_ms = lambda: EPOCH_MS + (self.scheduler.skipped_s + self.present.now_s()) * 1000
-        oracle.time.skews_ms = lambda: [machine.skew_s * 1000 for machine in self.machines.values()]
+        oracle.time.running_ms = lambda: self.present.now_s() * 1000
+        oracle.is_clock_unreliable = self._is_clock_unreliable
+
+    def _is_clock_unreliable(self, name: str) -> bool:
+        """Whether a machine has missed what happened to cluster time, or a step of its clock before a reboot."""
+        machine = self.machines.get(name)
+        if machine is None or machine.disk.meta(REFERENCE_META) is None:
+            return True
+        is_outdated = machine.disk.last_index < self.oracle.applied_index
+        return is_outdated or (machine.has_stepped and machine.clocks_read_in_boot != machine.boots)
 
     def _machine(self, name: str, skew_s: float, pace: float) -> Machine:
         disk = self.variant.disk(random.Random(f"disk {self.plan.chance} {name}"), self.plan.commit_s, self.plan.copy_s)
@@ -309,7 +339,12 @@ class World:
                 **{name: partial(self._beside, name) for name in SIDE_FILE_FUNCTIONS},
             )
             put(trimaran.cluster.runtime.process, fail=self._fail)
-            put(trimaran.cluster.runtime.machine_clock, is_synchronized=lambda: False)
+            put(
+                trimaran.cluster.runtime.machine_clock,
+                is_synchronized=lambda: False,
+                boot_id=lambda: str(self.present.machine.boots),
+            )
+            put(trimaran.cluster.leader.wall_clocks, STABLE_S=STEP_WAIT_S)
             put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
             put(indexer, INDEXING_MESSAGES_MAX=INDEXING_MESSAGES_MAX)
@@ -339,10 +374,9 @@ class World:
     @contextmanager
     def _logging(self) -> Iterator[None]:
         before = structlog.get_config()
-        level = 20 if self._log is not None else 50
         structlog.configure(
             processors=[self._note],
-            wrapper_class=structlog.make_filtering_bound_logger(level),
+            wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
             logger_factory=structlog.ReturnLoggerFactory(),
             cache_logger_on_first_use=False,
         )
@@ -354,7 +388,10 @@ class World:
     def _note(self, _logger: Any, _method: str, event: dict[str, Any]) -> str:
         process = self.scheduler.current
         if process is not None and not process.is_dead:  # ignore output from the cleanup code of killed processes
-            self.say(process.name, event.pop("event") + "".join(f" {key}={value}" for key, value in event.items()))
+            if safeguard := triggered_by(event):
+                self.oracle.count(safeguard)
+            if self._log is not None:
+                self.say(process.name, event.pop("event") + "".join(f" {key}={value}" for key, value in event.items()))
         raise structlog.DropEvent
 
     def say(self, who: str, text: str, subject: object = "") -> None:
@@ -505,6 +542,7 @@ class World:
     def restore_power(self, machine: Machine) -> None:
         if machine.is_dark:
             machine.is_dark = False
+            machine.boots += 1
             self.network.power_on(machine.name)
 
     def stop(self, machine: Machine, rest_s: float) -> None:
@@ -547,11 +585,9 @@ class World:
         self.network.slow_s.clear()
         self.network.bytes_per_s.clear()
         self.network.unblock([])
-        self.oracle.time.before_correction(self.scheduler.skipped_s + self.scheduler.now_s)
         for machine in self.machines.values():
             machine.disk.heal()
-            machine.skew_s -= machine.jumped_s
-            machine.jumped_s = 0.0
+            machine.correct_clock()
             machine.rest_s = 0.0
             self.restore_power(machine)
             for process in (machine.shard, machine.gateway):
@@ -574,6 +610,7 @@ class World:
         self.names.append(name)
         chance = random.Random(f"machine {self.plan.chance} {name}")
         machine = self.machines[name] = self._machine(name, chance.uniform(-0.5, 0.5), chance.uniform(0.9999, 1.0001))
+        machine.skew_s += self.stepped_s
         machine.is_member = False
         self.boot(machine)
         await self._change("add", name)

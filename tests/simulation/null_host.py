@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trimaran.cluster.raft.journal import ConflictError
+from trimaran.cluster.raft.messages import AppendResponse
 
 
 class NullHost:
@@ -14,6 +15,9 @@ class NullHost:
     def cluster_time_ms(self) -> int:
         return 0
 
+    def estimate_time_ms(self) -> int:
+        return 0
+
     def on_leader_time(self, clock_ms: int) -> None:
         pass
 
@@ -23,7 +27,7 @@ class NullHost:
     def has_space(self) -> bool:
         return True
 
-    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+    def on_follower_status(self, node: str, response: AppendResponse) -> None:
         pass
 
     def choose_cluster(self, node: str | None) -> str | None:

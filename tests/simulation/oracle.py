@@ -32,8 +32,9 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.storage import keys, limits, machine, records
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.block import messages_in
+from trimaran.storage.instants import Calendar
 from trimaran.storage.levels import LEVEL_MAX
-from trimaran.storage.lookup import find_queue
+from trimaran.storage.lookup import find_queue, read_calendar
 from trimaran.storage.operations.entry import (
     ENTRY_KIND,
     Change,
@@ -47,6 +48,7 @@ from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.schedules import FireSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.records import Queue
@@ -68,6 +70,7 @@ class Oracle(Watch):
 
     def __init__(self) -> None:
         self.halt: Callable[[], object] = lambda: None
+        self.is_clock_unreliable: Callable[[str], bool] = lambda name: False
         self.trouble: BaseException | None = None
         self.leaders: dict[int, str] = {}
         self.entries: dict[tuple[int, int], tuple[int, int]] = {}
@@ -93,6 +96,7 @@ class Oracle(Watch):
         """Bodies of messages whose send a gateway has reported as definitely failed."""
         self.totals: dict[str, int] = {}
         self.time = ClusterTime(self.violate)
+        self.calendar = Calendar()
         self.levels = LevelChecks(self.violate)
         self._seen: dict[Replica, list[int]] = {}
         self._rooms = DiskSpaces(self.violate)
@@ -153,7 +157,6 @@ class Oracle(Watch):
     def began(self, replica: Replica) -> None:
         self._seen = {other: seen for other, seen in self._seen.items() if other.name != replica.name}
         self._seen[replica] = [replica.engine.commit_index, 0]
-        self.time.began(replica)
 
     def ticked(self, replica: Replica) -> None:
         """Check a replica after it has finished and committed a tick."""
@@ -222,6 +225,8 @@ class Oracle(Watch):
         self.states[index] = store.digest
         self.applied_index = index
         self.count("entries")
+        self.time.committed(index, entry)
+        self.calendar = read_calendar(store)
         self.levels.committed(index, [applied.item.operation for applied in result.applied])
         model = self.model
         model.now_ms = max(model.now_ms, int.from_bytes(entry[1:9], "little"))
@@ -245,10 +250,13 @@ class Oracle(Watch):
             bodies: list[Body] = []
             if isinstance(inner, Send):
                 bodies = [(bytes(part.body), bytes(part.properties)) for part in messages_in(item.block, inner.count)]
+            elif isinstance(inner, FireSchedule) and item.block:
+                bodies = [(bytes(part.body), bytes(part.properties)) for part in messages_in(item.block, 1)]
+                names.update(model.queues)
             right = model.once(item.session, item.seq, operation, bodies, outcome)
             if right != outcome:
                 self.violate("outcomes follow the rules", f"{operation} at entry {index} gave {outcome}, not {right}")
-            if isinstance(operation, RaiseLevel) and item.session:
+            if isinstance(operation, RaiseLevel | PutSchedule) and item.session:
                 self._has_effect(index, (item.session, item.seq), encoded)
             name = getattr(inner, "queue", None)
             if name is None:
@@ -338,7 +346,7 @@ class Oracle(Watch):
             self.violate("acked means kept", f"{operation} was answered by {outcome}, but is in no log")
             return
         index, encoded = known
-        right = decode_outcome(encoded)
+        right = self.calendar.convert(decode_outcome(encoded))
         if isinstance(outcome, Received) and isinstance(right, Received):
             held = {message_id for each in right.deliveries for message_id in _ids(each)}
             if outcome.token != right.token or not {i for each in outcome.deliveries for i in _ids(each)} <= held:
@@ -408,6 +416,9 @@ class ObservedReplica(Replica):
         self._announced = {self.name: self._levels.level_max}
         """The highest level of each replica, by its last hello."""
         self._lost: set[str] = set()
+        self._has_read_clocks = False
+        self._store_reference, self._timekeeper._store_reference = self._timekeeper._store_reference, self._read_clocks
+        self._resume, self._timekeeper.resume = self._timekeeper.resume, self._resume_time
 
     def connected(
         self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
@@ -425,17 +436,31 @@ class ObservedReplica(Replica):
             self.oracle.levels.requested(self.name, level_max, [item.operation for item, _ in decode_items(items)])
         return super().request(gateway, items)
 
-    def on_leader_time(self, stamp_ms: int) -> None:
-        self.oracle.time.told(self, stamp_ms)
-        super().on_leader_time(stamp_ms)
+    def _read_clocks(self, reference: Any) -> None:
+        self._store_reference(reference)
+        self._has_read_clocks = True
+
+    def _commit(self) -> None:
+        super()._commit()
+        if self._has_read_clocks:
+            machine = self._store._process.machine
+            self._has_read_clocks, machine.has_stepped, machine.clocks_read_in_boot = False, False, machine.boots
+
+    def _resume_time(self) -> None:
+        """Excuse a gain of cluster time if most machines cannot know how long they were down."""
+        self._resume()
+        if self.clock.anchored:
+            self.oracle.count("cluster time resumed")
+            voters = self.engine.membership.voters
+            if 2 * sum(map(self.oracle.is_clock_unreliable, voters)) > len(voters):
+                self.oracle.count("gains of time excused")
+                self.oracle.time.excuse()
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
         self._watch_proposals(super()._lead, leadership, now_s)
 
     def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
         self._watch_proposals(super()._lead_short_tick, leadership, now_s)
-        if self.clock.anchored:
-            self.oracle.time.stamped(self, self.clock.now_ms())
 
     def _watch_proposals(self, lead: Callable[[Leadership, float], None], leadership: Leadership, now_s: float) -> None:
         engine, before_index = self.engine, self.engine.last_index
@@ -462,8 +487,6 @@ class ObservedReplica(Replica):
     def tick(self) -> None:
         super().tick()
         self.oracle.ticked(self)
-        if self.engine.is_leader and self.clock.anchored:
-            self.oracle.time.stamped(self, self.clock.now_ms())
 
 
 def check_shape(store: DiskStore, model: Naive) -> None:

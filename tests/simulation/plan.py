@@ -83,6 +83,9 @@ class Plan(msgspec.Struct):
     def names(self) -> tuple[str, ...]:
         return NAMES[: self.machines]
 
+    def has_fault(self, kinds: Collection[str]) -> bool:
+        return any(event.kind in kinds for episode in self.episodes for event in episode.events)
+
     @property
     def minutes(self) -> float:
         return sum(episode.faults_s for episode in self.episodes) / 60
@@ -117,6 +120,9 @@ KINDS = {
     "corrupt_leader_log": 2,
     "wipe_sole_follower": 2,
 }
+CLOCK_KINDS = {"clock_step": 4, "vm_pause": 3, "restart_all": 4, "wrong_clock_at_start": 1, "downtime": 1}
+"""Lasting faults of the clocks, and the restarts that expose them. Some seeds get them on top of their other faults."""
+STEPS_S = (2.0, 45.0, 3000.0, 3660.0, 9 * 3600.0, 5 * 86_400.0, 730 * 86_400.0)
 SCENARIOS = dict.fromkeys(
     (
         "stale_acks_after_wipe",
@@ -155,8 +161,8 @@ AT_RAISE = (
 """Faults that strike when the level is raised (`tests.simulation.upgrades`)."""
 UPGRADE_SHARE = 0.35
 """The share of seeds that start on an earlier release and are upgraded."""
-DOWNTIME_SHARE = 0.2
-"""The share of seeds in which the whole cluster is off for days."""
+CLOCKS_SHARE = 0.35
+"""The share of seeds with `CLOCK_KINDS`."""
 
 
 # (heartbeat interval in ms, minimum election timeout in ms, ease), starting with the production values. Idle traffic is
@@ -175,7 +181,7 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
     tight = "far" if delay_s[1] > 0.01 else "tight"
     kinds = {kind: weight for kind, weight in KINDS.items() if rng.random() < 0.6} or {"kill": 1}
     if only:
-        kinds = {kind: (KINDS | SCENARIOS)[kind] for kind in only}
+        kinds = {kind: (KINDS | CLOCK_KINDS | SCENARIOS)[kind] for kind in only}
         machines = len(NAMES) if NEED_FIVE_MACHINES.issuperset(only) else machines
         names = NAMES[:machines]
     plan = Plan(
@@ -204,19 +210,19 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
         plan.tuning, plan.grain_s, plan.beat_s = TUNED[rng.choice(list(only))], 0.0, 0.0
     if not only and random.Random(f"is upgraded {seed}").random() < UPGRADE_SHARE:
         add_upgrade(plan)
-    if not only and random.Random(f"has downtime {seed}").random() < DOWNTIME_SHARE:
-        add_downtime(plan)
+    if not only and random.Random(f"has clock faults {seed}").random() < CLOCKS_SHARE:
+        add_clock_faults(plan)
+    if plan.has_fault(CLOCK_KINDS):
+        plan.clients.append(Clients("dated_producer", len(plan.clients), 2.0))
     return plan
 
 
-def add_downtime(plan: Plan) -> None:
-    """Switch the cluster off for days in each episode. All wall clocks stay right, as the oracle's check requires."""
-    rng = random.Random(f"downtime {plan.seed}")
+def add_clock_faults(plan: Plan) -> None:
+    rng = random.Random(f"clock faults {plan.seed}")
     for episode in plan.episodes:
-        at_s, wait_s = round(rng.uniform(5.0, episode.faults_s), 4), rng.choice((0.0, 4.0, 10.0))
-        downtime = Event(at_s, "downtime", list(plan.names), wait_s, rng.choice((2.0, 5.0, 5.0, 40.0)))
-        others = [event for event in episode.events if event.kind != "clock_jump"]
-        episode.events = sorted([*others, downtime], key=lambda event: event.at_s)
+        for kind in rng.choices(list(CLOCK_KINDS), list(CLOCK_KINDS.values()), k=rng.randint(2, 4)):
+            episode.events.append(_event(rng, rng.uniform(5.0, episode.faults_s), kind, plan.names))
+        episode.events.sort(key=lambda event: event.at_s)
 
 
 def add_upgrade(plan: Plan) -> None:
@@ -298,4 +304,8 @@ def _event(rng: random.Random, at_s: float, kind: str, names: tuple[str, ...]) -
         "bit_flip": rng.choice((0.02, 0.2, 1.0)),
         "halves": float(rng.randrange(1, len(names))),
     }.get(kind, 0.0)
+    if kind == "downtime":
+        for_s, value = rng.choice((0.0, 60.0)), rng.choice((2.0, 5.0, 5.0, 40.0))
+    elif kind in CLOCK_KINDS:
+        value = rng.choice((1, -1)) * rng.choice(STEPS_S)
     return Event(round(at_s, 4), kind, who[:count], round(for_s, 4), round(value, 4))

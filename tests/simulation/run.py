@@ -14,15 +14,16 @@ import tests.simulation.resends
 import tests.simulation.upgrades  # noqa: F401 (these modules register faults)
 from tests.simulation.broken import UNBROKEN, Variant
 from tests.simulation.clients import Client
+from tests.simulation.clock_faults import check_dates
 from tests.simulation.faults import inject
 from tests.simulation.filters import FILTERS, PROPERTIES
 from tests.simulation.history import History
-from tests.simulation.machines import BrokenError, ClusterError, World
+from tests.simulation.machines import STEP_WAIT_S, BrokenError, ClusterError, World
 from tests.simulation.oracle import Oracle, Violation, check_shape
-from tests.simulation.plan import Plan
+from tests.simulation.plan import CLOCK_KINDS, Plan
 from trimaran.cluster.leader import scheduled_work
-from trimaran.cluster.raft import clock
 from trimaran.storage.block import encode_block, messages_in
+from trimaran.storage.levels import CALENDAR_LEVEL
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
@@ -74,7 +75,7 @@ class Run:
                 self.run_for(episode.faults_s)
                 self.check_recovery()
             self._check_return()
-            self.oracle.totals["ms the clock was behind max"] = self.oracle.time.behind_ms_max
+            self.oracle.totals["ms that cluster time lost max"] = self.oracle.time.lost_ms
 
     def run_for(self, seconds: float) -> None:
         self.world.scheduler.run(self.now_s + seconds)
@@ -96,9 +97,6 @@ class Run:
         """End all faults, and check that the cluster recovers."""
         world, began_s = self.world, self.now_s
         world.heal()
-        if self.oracle.time.began_far_behind:
-            self.run_until(lambda: not self.oracle.time.began_far_behind, clock.STABLE_S + SERVES_S)
-            began_s = self.now_s
         served: dict[str, float] = {}
         selected: set[str] = set()
         for name in list(world.machines):
@@ -113,6 +111,8 @@ class Run:
         if not self.run_until(lambda: world.machines.keys() <= selected, SERVES_S):
             silent = sorted(world.machines.keys() - selected)
             self.oracle.violate("waiting receives are woken", f"{silent} bring nothing through a filter: {self}")
+        if self.plan.has_fault(CLOCK_KINDS) and self.oracle.levels.level >= CALENDAR_LEVEL:
+            self._check_dates()
         self._check_states()
         term, may_change = max(self.oracle.leaders), self._may_change_leaders()
         self.run_for(STABLE_S)
@@ -122,6 +122,26 @@ class Run:
         self.oracle.totals["ms to recover max"] = max(
             self.oracle.totals.get("ms to recover max", 0), int(slowest_s * 1000)
         )
+
+    def _check_dates(self) -> None:
+        """Check that dates follow the wall clocks within the time for which a step must last."""
+        findings: list[str | None] = []
+
+        async def check() -> None:
+            end_s = self.now_s + STEP_WAIT_S + SERVES_S
+            while True:
+                self.probes += 1
+                try:
+                    finding = await check_dates(self.world, next(iter(self.world.machines)), self.probes)
+                except (ClusterError, BrokenError) as error:
+                    finding = str(error)
+                if finding is None or self.now_s > end_s:
+                    return findings.append(finding)
+                await self.world.outside.rest(2.0)
+
+        self.world.spawn(check())
+        if not self.run_until(lambda: bool(findings), CATCH_UP_S + SERVES_S) or findings[0] is not None:
+            self.oracle.violate("dates follow the wall clocks", f"{findings}: {self}")
 
     def _check_return(self) -> None:
         """Check that a replica can rejoin after a long isolation without disrupting the leader."""
@@ -289,7 +309,7 @@ def run_plan(plan: Plan, variant: Variant = UNBROKEN, *, transcript: bool = Fals
     run, check, detail = Run(plan, variant, log if transcript else None), None, ""
     gc.disable()  # saves a tenth of the time, and costs a few megabytes until the run ends
     # After a jump of time, more timers are due than one entry runs, and the model can only run all of them at once.
-    may_jump = any(event.kind in ("downtime", "clock_jump") for episode in plan.episodes for event in episode.events)
+    may_jump = plan.has_fault(CLOCK_KINDS)
     timer_steps = 1_000_000 if may_jump else scheduled_work.TIMER_STEPS_MAX
     try:
         with patch.object(scheduled_work, "TIMER_STEPS_MAX", timer_steps):

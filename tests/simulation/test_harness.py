@@ -1,28 +1,38 @@
 """The simulation's own checks and its campaign runner."""
 
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
 from tests.simulation import __main__ as campaign
-from tests.simulation.cluster_time import EPOCH_MS, READING_MS, ClusterTime
-
-HOUR_MS = 3_600_000
+from tests.simulation.cluster_time import EPOCH_MS, SLACK_MS, ClusterTime
+from tests.simulation.safeguards import SEEDS_MIN, never_triggered
+from trimaran.storage.operations.entry import encode_entry
 
 
 @pytest.mark.parametrize(
-    ("age_ms", "expected"), [(0, []), (READING_MS - 1, []), (READING_MS, ["cluster time is the median"])]
+    ("gain_ms", "is_excused", "expected"),
+    [(-5000, False, []), (SLACK_MS, False, []), (SLACK_MS + 1, False, ["nothing ends early"]), (5000, True, [])],
 )
-def test_oracle_accepts_only_recent_readings_of_corrected_clocks(age_ms, expected):
-    violations, leader = [], Mock()
-    leader.engine.membership.voters = ["n1", "n2", "n3"]
+def test_oracle_accepts_no_gain_of_cluster_time_without_an_excuse(gain_ms, is_excused, expected):
+    violations = []
     oracle = ClusterTime(lambda check, _: violations.append(check))
-    oracle.skews_ms = lambda: [HOUR_MS, HOUR_MS, 0]
-    oracle.before_correction(0)
-    oracle.skews_ms, oracle.true_ms = lambda: [0, 0, 0], lambda: EPOCH_MS + age_ms
-    oracle.stamped(leader, EPOCH_MS + age_ms + HOUR_MS)
+    for index, stamp_ms in enumerate((EPOCH_MS, EPOCH_MS + gain_ms)):
+        oracle.proposed(encode_entry(stamp_ms, []))
+        oracle.committed(index, encode_entry(stamp_ms, []))
+        if is_excused:
+            oracle.excuse()
     assert violations == expected
+
+
+@pytest.mark.parametrize(("missing", "status"), [(None, 0), ("calendar steps", 1)])
+def test_campaign_fails_if_a_safeguard_was_never_triggered(monkeypatch, capsys, missing, status):
+    totals = {name: int(name != missing) for name in never_triggered({})}
+    results = [SimpleNamespace(seed=seed, simulated_s=1, totals=totals, check=None) for seed in range(SEEDS_MIN)]
+    monkeypatch.setattr(campaign, "_run", lambda *_: results)
+    monkeypatch.setattr("sys.argv", ["simulation", "--seeds", f"1..{SEEDS_MIN}"])
+    assert campaign.main() == status
+    assert ("safeguards: calendar steps" in capsys.readouterr().out) == bool(missing)
 
 
 def test_campaign_replays_failed_seeds_after_all_have_run(monkeypatch):

@@ -9,7 +9,7 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
+from trimaran.storage.operations.search import FindAbandonedLeases
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.settings import QueueSettings
@@ -116,7 +116,8 @@ def test_leases_are_abandoned_only_while_their_consumer_is_subscribed_nowhere(sc
     scene.crash([scene.leader])
     scene.boot(scene.leader)
     assert scene.serves(scene.leader)
-    assert scene.do(scene.first, FindAbandonedLeases("q", ["worker"])) == AbandonedLeases([], present=["worker"])
+    found = scene.do(scene.first, FindAbandonedLeases("q", ["worker"]))
+    assert (found.claims, found.present) == ([], ["worker"])
     if end == "unsubscribes":
         scene.announce(scene.second, "worker", is_present=False)
     elif end == "freezes":
@@ -124,7 +125,9 @@ def test_leases_are_abandoned_only_while_their_consumer_is_subscribed_nowhere(sc
     else:
         scene.crash([scene.second])
     scene.run_for(2.8)
-    assert scene.do(scene.first, FindAbandonedLeases("q", ["worker"])) == AbandonedLeases([Claim(1, 1, 1)])
+    found = scene.do(scene.first, FindAbandonedLeases("q", ["worker"]))
+    # A gateway that is silent may have confirmed an extension just before, and its consumer relies on that.
+    assert (found.claims, found.present) == (([], ["worker"]) if end == "freezes" else ([Claim(1, 1, 1)], []))
 
 
 def test_subscribed_consumer_stays_active_without_credit_and_across_a_failover(scene):

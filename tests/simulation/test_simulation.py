@@ -61,8 +61,6 @@ def test_invariants_hold_under_random_faults(seed: int) -> None:
         ("resets-without-approval", ["damaged_quorum_member"]),
         ("sends-no-patches", ["all_logs_damaged"]),
         ("releases-keyed-lease", ["keyed_receive_retry"]),
-        ("restarts-cluster-time", ["kill"]),
-        ("uses-fastest-clock", ["kill"]),
         ("no-receive-wakeup", ["kill"]),
     ],
 )
@@ -70,20 +68,6 @@ def test_broken_variant_is_detected(rule: str, faults: list[str]) -> None:
     """Only the variants that are detected quickly are tested here."""
     first = {"admits-immediately": 1, "snapshot-drops-log-suffix": 2}.get(rule, 0)  # the first seed that catches it
     assert is_detected(rule, faults, range(first, first + 20))
-
-
-def with_downtime(seed: int) -> Plan:
-    """Return a short plan in which the cluster is off for five days, and then waits for its clocks."""
-    plan = make(seed, ["kill"])
-    plan.episodes = [Episode(25.0, [Event(8.0, "downtime", ["n1"], 10.0, 5.0), Event(14.0, "kill", ["leader"])])]
-    return plan
-
-
-def test_nothing_ends_early_after_days_of_downtime() -> None:
-    outcome = run_plan(with_downtime(1))
-    assert outcome.check is None, describe(outcome)
-    assert outcome.totals["ClusterError not_done"] > 0
-    assert run_plan(with_downtime(1), BROKEN["promises-on-old-time"]).check == "nothing ends early"
 
 
 def test_entry_mixed_from_two_leaders_parts_is_detected() -> None:
@@ -151,6 +135,29 @@ def test_healthy_cluster_has_one_election() -> None:
     assert outcome.totals["elections"] == 1
     assert 0 < first_failure_s(outcome) < 1.0, "only the node without a majority fails requests, and says so soon"
     assert "BrokenError" not in outcome.totals
+    assert outcome.totals["ms that cluster time lost max"] < 50
+
+
+CLOCK_HISTORIES = {
+    "takes-steps-for-downtime": [Event(3.0, "clock_step", ["n1"], 0.0, 3000.0), Event(6.001, "restart_all", ["n1"])],
+    "uses-fastest-clock": [Event(3.0, "wrong_clock_at_start", ["n1", "n3"], 0.0, 3000.0)],
+    "keeps-own-time": [
+        Event(3.001, "vm_pause", ["follower"], 0.0, 3000.0),
+        *(Event(5.0, "transfer", ["follower"]), Event(7.0, "transfer", ["n1"]), Event(9.0, "transfer", ["n2"])),
+    ],
+    "never-steps-calendar": [Event(3.0, "clock_step", ["n1"], 0.0, -730 * 86_400.0)],
+}
+
+
+@pytest.mark.parametrize("variant", CLOCK_HISTORIES)
+def test_clock_faults_end_nothing_early_and_dates_follow(variant: str) -> None:
+    plan = quiet(*CLOCK_HISTORIES[variant])
+    plan.clients.append(Clients("dated_producer", len(plan.clients), 1.0))
+    outcome = run_plan(plan)
+    assert outcome.check is None, describe(outcome)
+    assert outcome.totals.get("gains of time excused", 0) == 1, "only the founding"
+    expected = "dates follow the wall clocks" if variant == "never-steps-calendar" else "nothing ends early"
+    assert run_plan(plan, BROKEN[variant]).check == expected
 
 
 def test_membership_changes_include_removal_of_leader() -> None:

@@ -24,7 +24,8 @@ from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
 from trimaran.storage.operations.registrations import DeleteRegistration, Kind, PutRegistration
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
+from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
+from trimaran.storage.operations.timers import SetCalendar
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.settings import Backoff, QueueSettings, Rate, contradiction
@@ -347,6 +348,20 @@ class AllRules(ModelComparison):
         key_id = name.upper() * 16
         made = CreateAccessKey(key_id, b"sealed", [role], ["*"], note=name)
         self.add(1, RevokeAccessKey(key_id) if revoke else made, more=more)
+
+    @rule(offset_ms=st.sampled_from([0, 1, -1500, 50_000, -70_000, 200_000, -900_000]), more=MORE)
+    def step_calendar(self, offset_ms: int, more: bool) -> None:
+        self.add(1, SetCalendar(offset_ms), more=more)
+
+    @rule(is_extended=st.booleans(), more=MORE, data=st.data())
+    def end_leases(self, is_extended: bool, more: bool, data: st.DataObject) -> None:
+        """End leases as they were found, after a part of one may have been extended."""
+        if self.model.level >= 10 and (held := self.held()):
+            queue, claim = data.draw(st.sampled_from(held))
+            first = self.model.found(self.model.queues[queue], claim.message_id)
+            if is_extended:
+                self.add(1, Extend(queue, [self.part(claim, data)], 3001), more=True)
+            self.add(1, EndLeases(queue, [claim], [first.due_ms if first else 0]), more=more)
 
     @rule(pause_ms=PAUSES)
     def propose_later(self, pause_ms: int) -> None:

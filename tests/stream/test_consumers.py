@@ -245,6 +245,29 @@ async def test_consumers_that_are_lost_together_share_the_scans_of_their_queue(n
     assert (await counts(node), departures._due, departures._sweepers) == ((count, 0), {}, {})
 
 
+async def test_lease_that_is_extended_after_the_scan_stays_with_its_consumer(node, monkeypatch):
+    submit, has_scanned, may_end = node.client.submit, asyncio.Event(), asyncio.Event()
+
+    async def submit_slowly(operation, *arguments, **options):
+        reply = await submit(operation, *arguments, **options)
+        if isinstance(operation, FindAbandonedLeases):
+            has_scanned.set()
+            await may_end.wait()
+        return reply
+
+    monkeypatch.setattr(node.client, "submit", submit_slowly)
+    await send(node, "jobs", "extended", "abandoned")
+    async with connect(node) as peer:
+        await peer.subscribe(1, "jobs", credit=2, consumer="worker", lease_ms=60_000, return_after_ms=0)
+        extended, _ = await peer.messages(1, 2)
+    await has_scanned.wait()
+    await ask(node, "POST", "/v1/queues/jobs/extend", receipts([extended]) | {"lease_ms": 600_000})
+    may_end.set()
+    await departed(node)
+    received = await ask(node, "POST", "/v1/queues/jobs/receive", {"max": 2, "wait_ms": 5000})
+    assert [message["body"] for message in received["messages"]] == ["abandoned"]
+
+
 @pytest.mark.parametrize("event", ["reconnected", "unsubscribed", "in the grace period"])
 async def test_leases_stay_if_the_consumer_is_not_gone(node, event):
     fields = {"consumer": "worker", "lease_ms": 600_000, "return_after_ms": 60_000 if "grace" in event else 0}

@@ -61,7 +61,7 @@ class _Shard(ShardClient):
     def __init__(self) -> None:
         super().__init__(NAME, "")
         self._clock_offset_s = 0.0
-        # The replica must not see a test fake the date: it would refuse requests until the new date is stable.
+        # The replica must not see a test fake the date: its calendar would follow that.
         epoch_s = time.time() - self._now_s()
         self._audit, self._key_usage, self._store = AuditLog(None), KeyUsage(None), MemoryStore()
         host = ReplicaHost(
@@ -71,6 +71,7 @@ class _Shard(ShardClient):
             wall_ms=lambda: int(1000 * (epoch_s + self._now_s())),
             rng=random.Random(0),
             is_subscribed=self.announcer.__contains__,
+            is_announced=self.announcer.__contains__,
         )
         settings = ReplicaSettings(tuning=Tuning(), disk_reserve_bytes=0)
         self._replica = Replica(NAME, [NAME], self._store, host, settings)

@@ -12,16 +12,14 @@ import pytest
 from tests.cluster.client.fake_shard import FakeShard, connected
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
-from trimaran.cluster.leader.clock_wait import clock_refusal
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import OUTCOMES, REPORT, MemberReport, Report
-from trimaran.cluster.raft.clock import ClockMismatch
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
 from trimaran.storage.operations.levels import FindIdempotencyKey
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.refusals import DAMAGED, UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.operations.settle import Claim, Nack
 
 Answer = Callable[[Connection, Item], None]
@@ -154,7 +152,8 @@ async def test_late_lease_is_released_unless_it_has_an_idempotency_key(
 
 
 async def test_late_lease_of_a_first_copy_is_released_after_a_clock_refusal_of_the_second(shard, client) -> None:
-    refusal, lease = clock_refusal(ClockMismatch(86_400, 60)), Received(7, 1, [Delivery(4, 1, 1, 0)])
+    """A leader of release 0.3.0 refuses requests in this way while it waits for the wall clocks."""
+    refusal, lease = Refused(DAMAGED, detail="the clocks are ahead"), Received(7, 1, [Delivery(4, 1, 1, 0)])
     released = asyncio.get_running_loop().create_future()
 
     def respond(connection: Connection, item: Item) -> None:

@@ -58,8 +58,8 @@ class EngineHarness(NullHost):
     def apply(self, index: int, term: int, payload: bytes) -> None:
         self.applied.append((index, term, payload[1:].decode()))
 
-    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
-        self.heard.append((node, wall_ms, clock_ms, has_space))
+    def on_follower_status(self, node: str, response: AppendResponse) -> None:
+        self.heard.append((node, response.wall_ms, response.clock_ms, response.has_space))
 
     def choose_cluster(self, node: str | None) -> str | None:
         return None if self._choose_cluster is None else self._choose_cluster(node)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import random
-from math import inf
 from typing import Any
 
+from tests.simulation.cluster_time import SLACK_MS
 from tests.simulation.history import History, Hold
 from tests.simulation.machines import BrokenError
 from tests.simulation.shards.oracle import NOTHING_LOST, ONE_SHARD, places_of
@@ -47,7 +47,7 @@ class Clients:
     def __init__(self, world: World) -> None:
         self._world, self._oracle = world, world.oracle
         self._rng = random.Random(f"clients {world.plan.seed}")
-        self._history = History(world.oracle.violate, lambda since_s: inf if world.clock_reset_s >= since_s else 0.0)
+        self._history = History(world.oracle.violate, lambda since_s: SLACK_MS / 1000)
         self._sent = 0
         self._last_ids: dict[str, int] = {}
         """For each queue that is known to exist, the highest id that was acknowledged."""

@@ -85,7 +85,7 @@ def _libraries(world: World) -> Patches:
         for name, module in list(sys.modules.items())
         if name.startswith("trimaran.cluster.")
     }
-    patches[machine_clock]["is_synchronized"] = lambda: False
+    patches[machine_clock] |= {"is_synchronized": lambda: False, "boot_id": lambda: "the only boot"}
     return {module: values for module, values in patches.items() if values}
 
 
@@ -208,13 +208,11 @@ class _ObservedReplica(replica.Replica):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._host.on_conflict = lambda node, cause: self.world.oracle.violate(AGREE, f"{node}: {cause}")
-        self._steer, self._timekeeper._steer = self._timekeeper._steer, self._steer_clock
 
     def _commit(self) -> None:
         super()._commit()
         world, engine, name = self.world, self.engine, self.name
         world.oracle.synced(name, engine.data_id, engine.last_index)
-        world.present.has_cluster_time |= self.clock.anchored
         if engine.is_fenced:
             world.steps.reach_nth("fenced", name)
         if engine.is_leader:
@@ -222,11 +220,3 @@ class _ObservedReplica(replica.Replica):
             task = world.steps.task
             if task is not None and task.kind == "split" and task.target == shard_of(name):
                 world.steps.reach("elected")
-
-    def _steer_clock(self) -> None:
-        world, was_anchored = self.world, self.clock.anchored
-        self._steer()
-        if self.clock.anchored and not was_anchored:
-            voters = [world.processes.get(name) for name in self.engine.membership.voters]
-            if 2 * sum(each is not None and each.has_cluster_time for each in voters) <= len(voters):
-                world.clock_reset_s = world.now_s

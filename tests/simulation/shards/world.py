@@ -47,8 +47,6 @@ class NodeProcess(Process):
     machine: Node
     shard: ReplicaProcess | None = None
     router: ShardRouter | None = None
-    has_cluster_time = False
-    """Whether any replica object of this process has known the cluster time."""
     is_stopping = False
 
     def __init__(self, world: World, name: str, node: Node) -> None:
@@ -94,8 +92,6 @@ class World:
         self.processes: dict[str, NodeProcess] = {}
         self.down_until_s: dict[str, float] = {}
         """For nodes and processes, the time before which they are not restarted."""
-        self.clock_reset_s = -1.0
-        """When a shard last had to take its time from the wall clocks, because most of its replicas had restarted."""
         self.outside = NodeProcess(self, "clients", Node("outside", self.network, self.rng))
 
     @property

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tests.storage.model.access_keys import AccessKeys
+from tests.storage.model.calendar_time import Calendar
 from tests.storage.model.filter_indexes import Indexing
 from tests.storage.model.idempotency import IdempotencyRecords
 from tests.storage.model.lifetimes import Lifetimes
@@ -47,8 +48,8 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
-from trimaran.storage.operations.timers import TimersRun
+from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack, Settled
+from trimaran.storage.operations.timers import SetCalendar, TimersRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.options import Options
@@ -74,6 +75,7 @@ class Naive:
         self.sending = Sending(self)
         self.receiving = Receiving(self)
         self.lifetimes = Lifetimes(self)
+        self.calendar = Calendar(self)
         self.topics = Topics(self)
         self.push = Push(self)
         self.sessions: dict[int, Session] = {}
@@ -126,6 +128,8 @@ class Naive:
                 return self.keyed(operation, bodies, actual)
             case MarkRestored() | ResumeCluster():
                 return self.restores.do(operation)
+            case SetCalendar():
+                return self.calendar.set(operation.offset_ms)
             case RaiseLevel():
                 self.level = max(self.level, operation.level)
                 return CurrentLevel(self.level)
@@ -156,6 +160,7 @@ class Naive:
             | Ack
             | Nack
             | Extend
+            | EndLeases
             | DeleteQueue
             | PurgeQueue
             | ChangeMessage
@@ -181,6 +186,8 @@ class Naive:
                 return self.sending.send(queue, operation, bodies)
             case Receive():
                 return self.receiving.receive(queue, operation, actual)
+            case EndLeases():
+                return self.end_leases(queue, operation)
             case DeactivateConsumer():
                 if queue.active == operation.consumer:
                     queue.active_until_ms = min(queue.active_until_ms, self.now_ms)
@@ -363,6 +370,20 @@ class Naive:
                     self.release(queue, message, delay_ms, operation.reason or NACKED, operation.give_up)
         return stale
 
+    def end_leases(self, queue: Queue, operation: EndLeases) -> Settled:
+        """A lease ends only if it has the token and the expiry with which it was found."""
+        unchanged, stale = [], []
+        for claim, expiry_ms in zip(operation.claims, operation.expiries, strict=True):
+            for message_id in range(claim.message_id, claim.message_id + claim.count):
+                message = self.found(queue, message_id)
+                if message and message.token and (message.token, message.due_ms) == (claim.token, expiry_ms):
+                    unchanged.append(Claim(claim.token, message_id, 1))
+                else:
+                    stale.append(message_id)
+        for claim in unchanged:
+            self.settle(queue, Extend(operation.queue, [claim], 0), claim)
+        return Settled(stale)
+
     def ack_dead_letter(self, queue: Queue, operation: Ack | Nack | Extend, token: int, message_id: int) -> bool:
         """A late ack follows its message into the dead-letter queue, unless it was received there."""
         if not (isinstance(operation, Ack) and operation.late and message_id in queue.forwards):
@@ -509,8 +530,11 @@ class Naive:
         is_moved = operation.at_ms >= 0 or operation.delay_ms >= 0
         ttl_ms = self.lifetimes.own_ttl_ms(queue, message)
         if is_moved:
-            due_ms = operation.at_ms if operation.at_ms >= 0 else self.now_ms + operation.delay_ms
+            due_ms = self.now_ms + operation.delay_ms
+            if operation.at_ms >= 0:
+                due_ms = operation.at_ms and operation.at_ms - self.calendar.offset_ms
             message.due_ms, message.ready_ms = (due_ms, 0) if due_ms > self.now_ms else (0, self.now_ms)
+            self.calendar.delayed(message, operation.at_ms)
         if is_moved or operation.ttl_ms >= 0:
             self.lifetimes.changed(queue, message, ttl_ms, operation.ttl_ms)
         if operation.priority >= 0:
@@ -530,6 +554,7 @@ class Naive:
         now_ms = self.now_ms
         for queue in self.queues.values():
             self.apply_changed_delay(queue)
+        self.calendar.due()
         for queue, message in self.everything():
             if message.due_ms > 0 and message.due_ms <= now_ms:
                 queue.activity.use(now_ms)

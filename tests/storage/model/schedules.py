@@ -73,10 +73,10 @@ class Schedules:
                 return self.occur(operation, bodies)
 
     def put_schedule(self, name: str, plan: Plan) -> Outcome:
-        schedule = self.known.get(name)
+        schedule, date_ms = self.known.get(name), self.model.calendar.date_ms
         if schedule is None:
-            self.known[name] = Schedule(plan, self.model.now_ms, self.model.now_ms)
-            return SchedulePut(True, True, 0, self.model.now_ms)
+            self.known[name] = Schedule(plan, self.model.now_ms, date_ms)
+            return SchedulePut(True, True, 0, date_ms)
         old = schedule.plan
         if old == plan:
             return SchedulePut(False, False, schedule.next_ms, schedule.after_ms)
@@ -84,10 +84,10 @@ class Schedules:
         schedule.version += 1
         is_resumed = old.paused and not plan.paused
         if is_resumed:
-            schedule.resumed_ms = self.model.now_ms
+            schedule.resumed_ms = date_ms
         is_anew = (old.cron, old.every_ms, old.time_zone) != (plan.cron, plan.every_ms, plan.time_zone)
         if is_anew or (is_resumed and plan.catch_up == "none"):
-            schedule.next_ms, schedule.after_ms, schedule.caught_up = 0, self.model.now_ms, 0
+            schedule.next_ms, schedule.after_ms, schedule.caught_up = 0, date_ms, 0
         return SchedulePut(False, True, schedule.next_ms, schedule.after_ms)
 
     def occur(self, operation: FireSchedule, bodies: list[Body]) -> Outcome:

@@ -135,9 +135,10 @@ class Sending:
     def add(self, queue: Queue, option: Options, content: Body) -> int:
         settings, now_ms = queue.settings, self._naive.now_ms
         delay_ms = settings.delay_ms if option.delay_ms < 0 else option.delay_ms
-        due_ms = option.at_ms or (now_ms + delay_ms if delay_ms else 0)
+        due_ms = option.at_ms - self._naive.calendar.offset_ms if option.at_ms else now_ms + delay_ms
         due_ms = due_ms if due_ms > now_ms else 0
         message = Message(queue.next_id, content, now_ms, option, due_ms=due_ms)
+        self._naive.calendar.delayed(message, option.at_ms)
         self._naive.lifetimes.sent(queue, message)
         message.rank = rank(settings, option.priority, now_ms)
         self._naive.arrive(queue, message)

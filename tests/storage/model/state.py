@@ -39,6 +39,8 @@ class Message:
     receipt: int = 0
     """The token of its last lease."""
     due_ms: int = 0
+    date: tuple[int, int] = (0, 0)
+    """From level 10: the `at` that it was last delayed until, and the `due_ms` that stands for it."""
     first_ms: int = 0
     last_ms: int = 0
     consumer: str = ""

@@ -1,18 +1,22 @@
-"""What clients and operators see while the wall clocks are far from cluster time."""
+"""What clients and operators see when the wall clocks step."""
 
 from __future__ import annotations
 
 import time
+from datetime import datetime
 
 import pytest
 from aiohttp import ClientSession
+from msgspec.structs import replace
 from yarl import URL
 
 from tests.api.fake_client import Gateway
 from tests.api.test_pause import filled, problem_codes
 from tests.api.test_retry_dead_letter import cli
 from tests.api.validated_requests import ask
-from trimaran.cluster.raft import clock
+from trimaran.cluster.leader.wall_clocks import LASTING_S
+from trimaran.cluster.network.wire import ClockMismatch
+from trimaran.cluster.raft.clock import STABLE_S
 from trimaran.storage.operations.backup import MarkRestored
 from trimaran.storage.settings import DAY_MS
 from trimaran.testing.node import Node
@@ -42,38 +46,41 @@ async def test_in_memory_cluster_keeps_serving_when_a_test_fakes_the_date(node, 
     assert (await ask(node, "POST", "/v1/queues/q/messages", {"body": "c"})).status == 201
 
 
-@pytest.mark.parametrize("settings", [{}, {"delete_unused_after_ms": 10 * DAY_MS}])
-async def test_clock_wait_accepts_the_command_that_raises_the_retention(node, capsys, monkeypatch, settings):
-    await filled(node, **settings)
-    step_wall_clock(node, monkeypatch, 5)
-    await cli(node, capsys, "queues", "set", "q", f"retention_ms={30 * DAY_MS}")
-    assert "clock-unconfirmed" in await problem_codes(node)
-    assert (await ask(node, "GET", "/v1/queues/q"))["settings"]["retention_ms"] == 30 * DAY_MS
+async def timestamp_of_send(node: Gateway) -> float:
+    sent = await ask(node, "POST", "/v1/queues/q/messages", {"body": "c"})
+    assert sent.status == 201
+    await node.client.advance_time(0.2, [])
+    return datetime.fromisoformat(sent["messages"][0]["timestamp"]).timestamp()
 
 
-async def test_clock_wait_is_a_retryable_error_and_a_problem_until_the_clock_is_corrected(node, capsys, monkeypatch):
+@pytest.mark.parametrize("days", [730, -1])
+async def test_clock_step_refuses_nothing_and_timestamps_follow_it(node, monkeypatch, days):
     await filled(node)
-    with monkeypatch.context() as stepped:
-        step_wall_clock(node, stepped, 5)
-        for path, body in (("messages", {"body": "c"}), ("receive", {})):
-            refused = await ask(node, "POST", f"/v1/queues/q/{path}", body)
-            assert (refused.status, refused["outcome"]) == (503, "not_done")
-            assert "clocks are 5.0 days ahead" in refused["detail"]
-        assert "clock-unconfirmed" in await problem_codes(node)
-        assert "refused for up to" in await cli(node, capsys, "doctor")
-    assert (await ask(node, "POST", "/v1/queues/q/messages", {"body": "c"})).status == 201
-    assert "clock-unconfirmed" not in await problem_codes(node)
-    assert (await ask(node, "GET", "/v1/queues/q"))["ready"] == 3
-
-
-@pytest.mark.parametrize("days", [365, -1])
-async def test_clock_that_cluster_time_does_not_follow_is_a_problem(node, monkeypatch, days):
-    await filled(node)
-    monkeypatch.setattr(clock, "STABLE_S", 0.0)
-    monkeypatch.setattr(clock, "STARTUP_S", 0.0)
+    before_s, listed = await timestamp_of_send(node), (await ask(node, "GET", "/v1/queues/q/messages"))["messages"]
     step_wall_clock(node, monkeypatch, days)
-    assert (await ask(node, "POST", "/v1/queues/q/messages", {"body": "c"})).status == 201
+    for passing_s in (0.2, 0.2, STABLE_S):
+        await timestamp_of_send(node)
+        await node.client.advance_time(passing_s, [])
+    assert await timestamp_of_send(node) - before_s - STABLE_S == pytest.approx(days * 86_400, abs=60)
+    assert (await ask(node, "GET", "/v1/queues/q/messages"))["messages"][: len(listed)] == listed
+    assert "clock-mismatch" not in await problem_codes(node)
+
+
+async def test_doctor_names_a_clock_that_the_calendar_has_not_followed(node, capsys, monkeypatch):
+    step_wall_clock(node, monkeypatch, 5)
+    for _ in range(2):
+        await node.client.advance_time(LASTING_S, [])
     assert "clock-mismatch" in await problem_codes(node)
+    assert "The clock of test is 5.0 days ahead" in await cli(node, capsys, "doctor")
+
+
+async def test_clock_wait_of_an_older_leader_is_a_problem_and_fails_the_readiness_for_sends(node, monkeypatch):
+    replica = node.client._replica
+    report = replace(replica.report(), clock_mismatch=ClockMismatch(9 * 3600, 170))
+    assert (await ask(node, "GET", "/readyz?for=send")).status == 200
+    monkeypatch.setattr(node.client, "leader_report", lambda: report)
+    assert (await ask(node, "GET", "/readyz?for=send")).status == 503
+    assert "clock-unconfirmed" in await problem_codes(node)
 
 
 async def test_resume_warns_of_the_time_since_the_restore_point(node, capsys):

@@ -1,0 +1,79 @@
+"""Compares the voters' wall clocks with the cluster's calendar (`storage.instants`), and decides when it must step.
+
+The calendar moves only as far as a majority of the wall clocks is off in the same direction. One wrong clock therefore
+has no effect, even while only two of three nodes run. A step back is taken at once, because it delivers nothing early.
+A step forward delivers messages and fires schedules, so it first has to last, unless a time service vouches for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from math import inf
+
+from trimaran.cluster.raft.clock import STABLE_S, ClusterClock
+
+STEP_MS = 1000
+"""The smallest difference for which the calendar steps. Smaller ones are slewed away."""
+LASTING_S = 10.0
+"""How long a wall clock must differ from the calendar by more than `STEP_MS` before that is reported."""
+
+
+def reached_by_majority(values: Collection[float], voters: int) -> float:
+    """Return the highest value that a majority of the voters has reached, or -inf if there are too few values."""
+    return sorted(values, reverse=True)[voters // 2] if len(values) > voters // 2 else -inf
+
+
+class WallClocks:
+    """The wall clocks as the leader `name` knows them in one term."""
+
+    def __init__(self, name: str, clock: ClusterClock) -> None:
+        self._name, self._clock = name, clock
+        self._offsets_ms: dict[str, tuple[int, int]] = {}
+        """The least and the most by which each wall clock is ahead of cluster time."""
+        self._compared_s = clock.uptime_s()
+        self._pending = (inf, 0.0)
+        """The time since which a step forward has been due, and its size."""
+        self._differing_since_s: dict[str, float] = {}
+        self.skews_s: dict[str, int] = {}
+        """How far each wall clock that lastingly differs is ahead of the calendar."""
+
+    def record(self, node: str, wall_ms: int, cluster_ms: int) -> None:
+        """Record that `node` read `wall_ms` at a cluster time between `cluster_ms` and now.
+
+        Keeping both bounds means that a slow network or disk is never taken for a wrong clock.
+        """
+        least_ms = wall_ms - self._clock.now_ms()
+        self._offsets_ms[node] = (least_ms, max(least_ms, wall_ms - cluster_ms))
+
+    def forget(self, node: str) -> None:
+        """Forget the wall clock of a disconnected node."""
+        self._offsets_ms.pop(node, None)
+
+    def compare(self, offset_ms: int, voters: Collection[str]) -> int:
+        """Slew cluster time, and return the step that the calendar must take now, or 0. Call this periodically."""
+        now_s = self._clock.uptime_s()
+        ahead_ms = {
+            node: max(least_ms - offset_ms, min(most_ms - offset_ms, 0))
+            for node, (least_ms, most_ms) in self._offsets_ms.items()
+            if node in voters  # the copy of a split may share its machine with a voter
+        }
+        self._note_differences(ahead_ms, now_s)
+        forward_ms = reached_by_majority(ahead_ms.values(), len(voters))
+        back_ms = reached_by_majority([-each for each in ahead_ms.values()], len(voters))
+        step_ms = int(max(forward_ms, 0) - max(back_ms, 0))
+        self._clock.slew(step_ms, min(now_s - self._compared_s, LASTING_S))
+        self._compared_s = now_s
+        if step_ms <= STEP_MS:
+            self._pending = (inf, 0.0)
+            return step_ms if step_ms < -STEP_MS else 0
+        if abs(step_ms - self._pending[1]) > STEP_MS:
+            self._pending = (now_s, step_ms)
+        has_lasted = now_s - self._pending[0] >= min(step_ms / 1000, STABLE_S)
+        is_own = abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS
+        return step_ms if has_lasted or (is_own and self._clock.is_synchronized()) else 0
+
+    def _note_differences(self, ahead_ms: dict[str, int], now_s: float) -> None:
+        before = self._differing_since_s
+        since_s = {node: before.get(node, now_s) for node, each in ahead_ms.items() if abs(each) > STEP_MS}
+        self._differing_since_s = since_s
+        self.skews_s = {node: round(ahead_ms[node] / 1000) for node in since_s if now_s - since_s[node] >= LASTING_S}

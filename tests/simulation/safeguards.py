@@ -1,0 +1,26 @@
+"""The safeguards that a campaign must trigger. One that never runs is not tested, however many seeds pass."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+SEEDS_MIN = 40
+"""The number of seeds with unrestricted faults from which a campaign must trigger every safeguard."""
+
+LOGGED = {
+    "the calendar follows the wall clocks": "calendar steps",
+    "downtime is not counted": "downtimes not counted",
+    "kept leases that changed after they were examined": "extended leases kept",
+}
+"""The counter for each log event, or for each cause of a handover."""
+COUNTED = ("cluster time resumed", "copies installed", "entries mended")
+
+
+def triggered_by(event: Mapping[str, Any]) -> str | None:
+    """Return the counter of the safeguard that a log event reports, if it reports one."""
+    return LOGGED.get(event["cause"] if event["event"] == "handing over" else event["event"])
+
+
+def never_triggered(totals: Mapping[str, int]) -> list[str]:
+    return [name for name in (*LOGGED.values(), *COUNTED) if not totals.get(name)]
