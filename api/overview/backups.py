@@ -18,8 +18,8 @@ MISSED_INTERVALS = 3
 RESUME_REMEDY = "Check the queues, raise retention_ms where restored messages would expire, and resume the cluster."
 INCOMPLETE_RESTORE_REMEDY = (
     "It can be resumed once every shard has a leader. If a node was started without a restore, or was restored without "
-    "the first node's --restore-id, no forced recovery is needed: stop all nodes, move their data aside, and restore "
-    "all of them again."
+    "the first node's --restore-id, no forced recovery is needed: stop all nodes, keep their data elsewhere, and "
+    "restore all of them again."
 )
 
 

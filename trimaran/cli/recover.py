@@ -50,7 +50,8 @@ def recover(
 
     Without --force, the command only describes the directory. With it, and after you type the cluster's name, the node
     becomes a single-node cluster with a new name. Writes that the others acknowledged without this node are lost. A
-    lost node that comes back is rejected: move its data aside, give it a new name, and add it.
+    lost node that comes back is rejected. Keep its data, which may have those writes, and add it under a new name with
+    another, empty data directory.
 
     A cluster with shards keeps its name, and only the shards that have lost their majority are recovered. --shard
     recovers a data shard. --lost recovers shard 0, and the data shards that have no replica left on another node.
