@@ -23,6 +23,7 @@ HANDOVERS: dict[Cause, str] = {
     "removal": "this node is being removed",
     "damage": "this node's store is damaged",
     "no_room": "this node is low on disk space, and other nodes are not",
+    "slow_disk": "this node's disk is much slower than another",
     "balance": "this node leads more shards than another",
 }
 """The logged description of each reason for a handover."""

@@ -111,6 +111,7 @@ class ReplicaProcess:
             tls=self._tls,
             locate=assignment.locate,
             silence_s=self._tuning.election_min_s - self._tuning.heartbeat_s,
+            allowance_s=lambda: 0.0 if isinstance(self._replica, RepairStub) else self._replica.engine.allowance_s,
         )
         self._leader_probe = LeaderProbe(self._tuning, self._peers.connections, self._leader_unreachable)
         self._followed: tuple[Replica | RepairStub, int] | None = None

@@ -29,6 +29,7 @@ from trimaran.cluster.client.shards.problems import (
     find_shard_problems,
     settled_replicas,
 )
+from trimaran.cluster.client.slow_disks import find_slow_disks
 from trimaran.cluster.client.status import ShardStatus, Status, read_status
 from trimaran.cluster.network.tls import WatchedCertificates
 from trimaran.cluster.network.wire import Notice
@@ -122,6 +123,7 @@ class Diagnosis:
         return [
             *(each for each in found if each.code != "node-unfit" or each.node not in explained),
             *find_full_stores(shard, status.nodes, reports),
+            *find_slow_disks(each for client in router.clients.values() for each in client.links.reports().values()),
             *find_clock_problems(client.leader_report() for client in router.clients.values()),
             *(Finding(each.code, each.severity, each.what, each.remedy, node=each.node) for each in notices),
         ]

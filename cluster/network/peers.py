@@ -55,6 +55,7 @@ class Peers:
         tls: Tls | None = None,
         locate: Callable[[str, Sequence[str]], Sequence[str]] = lambda name, known: known,
         silence_s: float = 0.0,
+        allowance_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """Start without any connections.
 
@@ -63,11 +64,12 @@ class Peers:
         `disconnected(name)` are called when sending to a replica becomes possible and impossible.
         `locate(name, known)` is called before each attempt to connect, and may add to a replica's known addresses.
         `silence_s` raises `SILENCE_S`. Without it, a stall that is too short for an election would fail requests.
+        `allowance_s` returns how much longer replicas may be silent at present, because their syncs are slow.
         """
         self._hello, self._welcome, self._removed = hello, welcome, removed
         self._connected, self._disconnected, self._tls = connected, disconnected, tls
         self._locate = locate
-        self._silence_s = max(SILENCE_S, silence_s)
+        self._silence_s, self._allowance_s = max(SILENCE_S, silence_s), allowance_s
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._unknown_members: set[str] = set()
         self._dialled: dict[str, Connection] = {}
@@ -149,7 +151,8 @@ class Peers:
 
     def reachable(self, node: str) -> bool:
         """Return whether `node` is connected and has sent something recently."""
-        return node in self._dialled and time.monotonic() - self._heard_s.get(node, -inf) < self._silence_s
+        silent_s = time.monotonic() - self._heard_s.get(node, -inf)
+        return node in self._dialled and silent_s < self._silence_s + self._allowance_s()
 
     def connections(self, node: str) -> tuple[Connection, Connection] | None:
         """Return the inbound and the outbound connection of `node`, if both are open."""
@@ -278,9 +281,9 @@ class Peers:
         return ""
 
     async def _ping(self) -> None:
-        timeout_s = max(DISCONNECT_AFTER_S, 2 * self._silence_s)
         while True:
             await sleep_until_aligned(PING_S)
+            timeout_s = max(DISCONNECT_AFTER_S, 2 * self._silence_s) + self._allowance_s()
             now_s, sent_to, self._sent_to = time.monotonic(), self._sent_to, set()
             for name, connection in list(self._dialled.items()):
                 if name not in sent_to:

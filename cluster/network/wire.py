@@ -186,6 +186,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
     cannot connect between a blank node and any other, so they learn of each other only from these.
     clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it lastingly differs.
+    slow_sync_ms: while its disk is slow, the least that each of its latest syncs has taken.
     """
 
     node: str
@@ -217,6 +218,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     initialized_peers: list[str] = []
     clock_mismatch: ClockMismatch | None = None
     clock_skews_s: dict[str, int] = {}
+    slow_sync_ms: int = 0
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):

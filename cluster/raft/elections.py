@@ -4,6 +4,10 @@ A campaign starts with a pre-vote, a non-binding poll of the voters (Ongaro's th
 new term only after a majority has granted its pre-vote, so one that was partitioned away cannot disrupt a healthy
 leader. A follower starts a pre-vote without waiting for the election timeout if its connection to the leader breaks, or
 if the leader's machine is unreachable (`cluster.network.leader_probe`).
+
+Votes count only if a majority arrives within one short *round* (`cluster.raft.trust` says why). A voter with a slow
+disk misses that, because it must first store its vote. Its late vote therefore starts another round in the same term,
+in which it repeats the stored vote without a sync.
 """
 
 from __future__ import annotations
@@ -51,8 +55,13 @@ class Elections:
         self._pre_votes: set[str] | None = None
         """The peers that granted the current pre-vote round. None if no round is open."""
         self._votes: set[str] = set()
-        """The voters whose votes were counted in the current campaign."""
+        """The voters whose votes have arrived in the current round of the campaign."""
+        self._vote_round, self._votes_until_s = 0, -inf
+        self._requested_round = 0
+        """The round of the vote request that is being handled."""
+        self._is_storing_vote = False
         self._leader_contact_s = -inf
+        self._syncs = context.syncs
 
         now_s = self._backoff_until_s = self._monotonic()
         # A new replica or a sole voter has no leader to disrupt, so it can campaign immediately.
@@ -76,7 +85,15 @@ class Elections:
     def has_live_leader(self, now_s: float) -> bool:
         """Return whether the leader is connected and has sent a message within the minimum election timeout."""
         # `leader` is cleared when its connection breaks, so its followers can grant each other pre-votes immediately.
-        return self._core.leader is not None and now_s - self._leader_contact_s < self._tuning.election_min_s
+        timeout_s = self._tuning.election_min_s + self._timeouts.allowance.seconds
+        return self._core.leader is not None and now_s - self._leader_contact_s < timeout_s
+
+    def on_commit(self, stalled_s: float) -> None:
+        """Handle the end of a commit. If it was slow, its duration `stalled_s` counts towards no timeout."""
+        self._is_storing_vote = False
+        self._core.election_deadline_s += stalled_s
+        self._backoff_until_s += stalled_s
+        self._leader_contact_s += stalled_s
 
     def on_leader_contact(self) -> None:
         """Restart the election timer and abandon any open pre-vote round."""
@@ -92,7 +109,7 @@ class Elections:
 
     def expire_leader(self) -> None:
         """Act as if the leader had been silent for an election timeout. Its next message undoes this."""
-        self._leader_contact_s -= self._tuning.election_max_s
+        self._leader_contact_s -= self._tuning.election_max_s + self._timeouts.allowance.seconds
         self._campaign_soon()
 
     def _campaign_soon(self) -> None:
@@ -132,7 +149,7 @@ class Elections:
             return False
         if forced or core.is_majority({self._name, *(self._pre_votes or ())}):
             self.was_forced = forced
-            self._pre_votes, self._votes = None, set()
+            self._pre_votes, self._votes, self._vote_round = None, set(), 0
             self._enrollment.join(None)
             self._trust.voted()
             self.steps["campaigned"] += 1
@@ -159,17 +176,24 @@ class Elections:
 
     def send_vote_request(self, voter: str, term: int, last_index: int, last_term: int) -> None:
         """Request the vote of `voter`."""
-        self._host.send(voter, RequestVote(term, last_index, last_term, self.was_forced))
+        self._votes_until_s = self._core.election_deadline_s
+        self._host.send(voter, RequestVote(term, last_index, last_term, self.was_forced, self._vote_round))
 
     def on_vote(self, voter: str, message: Vote) -> None:
-        """Pass a vote to PySyncObj, once per voter and only while the candidacy lasts."""
-        core = self._core
-        # By the time a late vote arrives, the voter may have lost its disk and forgotten it (`cluster.raft.trust`).
-        if self._monotonic() > core.election_deadline_s:
+        """Pass the votes of one round to PySyncObj once they are a majority. A late vote starts another round."""
+        core, now_s = self._core, self._monotonic()
+        if message.term != core.current_term or voter not in core.voters or not core.is_candidate:
             return
-        if message.term == core.current_term and voter in core.voters - self._votes:
+        # By the time a late vote arrives, the voter may have lost its disk and forgotten it (`cluster.raft.trust`).
+        if now_s > self._votes_until_s:
+            self._pre_votes, self._votes, self._vote_round = None, set(), self._vote_round + 1
+            core.election_deadline_s = now_s + self._timeouts.candidacy_s()
+            for name in sorted(self._connected & core.voters):
+                self.send_vote_request(name, message.term, self._journal.last_index, self._journal.last_term)
+        elif message.round == self._vote_round:
             self._votes.add(voter)
-            core.on_vote(voter, message.term)
+            for name in sorted(self._votes) if core.is_majority({self._name, *self._votes}) else ():
+                core.on_vote(name, message.term)
 
     def on_won(self) -> None:
         """Count a won election."""
@@ -188,7 +212,7 @@ class Elections:
             message.term > term
             and (theirs > ours if now_s < self._torn_until_s else theirs >= ours)
             and self._accepts_election(now_s)
-            and not has_priority
+            and not (has_priority or self._is_storing_vote)
         )
         if granted:
             self._pre_votes = None
@@ -200,14 +224,21 @@ class Elections:
 
     def on_request_vote(self, candidate: str, message: RequestVote) -> None:
         """Pass a vote request to PySyncObj, unless this replica may not vote or the request would disrupt a leader."""
-        if self._trust.may_vote() and (message.forced or self._accepts_election(self._monotonic())):
-            self._core.on_vote_request(candidate, message.term, message.last_index, message.last_term)
+        core, self._requested_round = self._core, message.round
+        if not (self._trust.may_vote() and (message.forced or self._accepts_election(self._monotonic()))):
+            return
+        if message.term == core.current_term and core.voted_for == candidate:
+            self._pre_votes, core.election_deadline_s = None, self._monotonic() + self._timeouts.election_s()
+            self._host.send(candidate, Vote(message.term, message.round, self._syncs.last_us))
+        else:
+            core.on_vote_request(candidate, message.term, message.last_index, message.last_term)
 
     def send_vote(self, candidate: str, term: int) -> None:
         """Send the vote that PySyncObj has granted."""
         self._enrollment.join(candidate)
         self._trust.voted()
-        self._host.send(candidate, Vote(term))
+        self._is_storing_vote = True
+        self._host.send(candidate, Vote(term, self._requested_round))
 
     def _accepts_election(self, now_s: float) -> bool:
         """Return whether this replica supports a new election. A leader never does: it steps down without a quorum."""

@@ -9,7 +9,7 @@ drives it one tick at a time:
     index = engine.propose(payload)        on the leader
     engine.replicate()
     store.commit()
-    engine.synced()                        the writes are durable, so this replica now counts as holding them
+    engine.synced(commit_s)                the writes are durable, so this replica now counts as holding them
     ...send the messages that are not urgent
 
 Between `synced` and the next `begin`, the host may first offer a message to `receive_now`, because most messages
@@ -49,6 +49,7 @@ from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.replication import Replication
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
+from trimaran.cluster.raft.sync_times import SLOW_S
 from trimaran.cluster.raft.timeouts import Timeouts
 from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
@@ -95,6 +96,7 @@ class Engine:
         self._conflicting: set[str] = set()
         """Peers that are ignored until they reconnect, because they caused a `ConflictError`."""
         context = Context(name, host, monotonic, tuning, self._connected)
+        self.syncs = context.syncs
 
         store.begin()
         journal = self._journal = Journal(store, tuning.cache_bytes)
@@ -163,6 +165,7 @@ class Engine:
             case messages.RequestVote():
                 self._elections.on_request_vote(node, message)
             case messages.Vote():
+                self._leader.observe_commit(message.commit_us / 1e6)
                 self._elections.on_vote(node, message)
             case messages.TimeoutNow() if message.term == self.current_term:
                 self._core.on_timeout_now(node, message.term)
@@ -226,12 +229,15 @@ class Engine:
         """Campaign, commit, apply, compact and transfer snapshots, as due. Errors from `Host.apply` propagate."""
         core, leader = self._core, self._leader
         self._enrollment.flush()
+        leader.hand_over_if_slow()
         leader.advance_handover()
         core.advance()
         floors = self._replication.floors() + self._snapshot_sender.floors + self.backup_floors
         self._log.compact(floors, is_low_on_space=self.is_low_on_space)
         leader.promote_learner()
         now_s = self._monotonic()
+        self._timeouts.allowance.expire(now_s)
+        leader.allowance.expire(now_s)
         if core.is_leader:
             self._snapshot_receiver.stop()
         else:
@@ -248,10 +254,19 @@ class Engine:
         """Return whether `commit` or `tick` would advance this leader's commit index."""
         return self._core.can_commit()
 
-    def synced(self) -> None:
-        """Count the store's last commit as durable. Raises `SnapshotInstalledError` after installing a snapshot."""
-        self._journal.synced()
-        if self._snapshot_receiver.finish_install(self._core.current_term, self._log.commit_index, self._monotonic()):
+    def synced(self, commit_s: float = 0.0) -> None:
+        """Count a commit that took `commit_s` as durable. Raises `SnapshotInstalledError` after an install."""
+        journal, now_s = self._journal, self._monotonic()
+        has_entries, is_slow = journal.last_index != journal.durable_index, commit_s >= SLOW_S
+        if has_entries or is_slow:
+            self.syncs.observe(commit_s, now_s, has_entries=has_entries)
+        if is_slow:
+            self._timeouts.allowance.observe(commit_s, now_s)
+            self._leader.observe_commit(commit_s)
+            self._leader.extend_timeouts(commit_s)
+        self._elections.on_commit(commit_s if is_slow else 0.0)
+        journal.synced()
+        if self._snapshot_receiver.finish_install(self._core.current_term, self._log.commit_index, now_s):
             raise SnapshotInstalledError(f"{self.name} has installed a snapshot and must reopen its store")
 
     def next_wakeup(self) -> float:
@@ -389,6 +404,11 @@ class Engine:
     def membership(self) -> Membership:
         """The membership in effect: the last one in the log, committed or not."""
         return self.memberships.latest
+
+    @property
+    def allowance_s(self) -> float:
+        """The time that timeouts between replicas must add, because commits were slow (`cluster.raft.sync_times`)."""
+        return self._leader.allowance.seconds
 
     @property
     def may_propose(self) -> bool:

@@ -38,7 +38,7 @@ class FollowerRole:
         self._name, self._host, self._monotonic = context.name, context.host, context.monotonic
         self._core, self._log, self._journal = core, log, log.journal
         self._trust, self._enrollment, self._elections, self._snapshots = trust, enrollment, elections, snapshots
-        self._assembler = EntryAssembler()
+        self._syncs, self._assembler = context.syncs, EntryAssembler()
 
     # --- messages that need less than a full tick ---------------------------------------------------------------------
 
@@ -135,6 +135,8 @@ class FollowerRole:
             clock_ms,
             part_end,
             0 if clock_ms else host.estimate_time_ms(),
+            self._syncs.last_us,
+            self._syncs.slow_s > 0,
         )
         host.send(node, response)
 

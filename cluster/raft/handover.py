@@ -10,9 +10,9 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-Cause = Literal["stop", "removal", "damage", "no_room", "balance"]
+Cause = Literal["stop", "removal", "damage", "no_room", "slow_disk", "balance"]
 """Reasons for a handover: the leader's node is stopping, it is being removed, its store is damaged, its disk is low on
-free space while other disks are not, or its node leads more shards than another."""
+free space or slow while other disks are not, or its node leads more shards than another."""
 
 
 @dataclass(slots=True)

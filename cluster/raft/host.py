@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendResponse, Message
+from trimaran.cluster.raft.sync_times import SyncTimes
 from trimaran.cluster.raft.tuning import Tuning
 
 
@@ -66,3 +67,4 @@ class Context:
     tuning: Tuning
     connected: Set[str]
     """The peers that are connected now. Only the engine changes this set."""
+    syncs: SyncTimes = field(default_factory=SyncTimes)

@@ -25,6 +25,7 @@ from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.progress import Progress
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.replication import Replication
+from trimaran.cluster.raft.sync_times import HANDOVER_BACKOFF_S, SLOW_S, SLOWER_FACTOR, Allowance
 from trimaran.cluster.raft.trust import Trust
 
 
@@ -47,6 +48,9 @@ class LeaderRole:
         """Replicas that must not become leader, because their store is damaged."""
         self.last_choice: frozenset[str] = frozenset()
         """Replicas that should lead only if no other one can, because their disk is nearly full."""
+        self.allowance = Allowance(self._tuning.election_min_s / 2)
+        """For the slow commits of this replica and of its followers."""
+        self._syncs, self._next_slow_handover_s = context.syncs, -inf
         self._quorum_echo_s = -inf
         """Cached result of `Replication.quorum_echo_s`."""
 
@@ -127,6 +131,17 @@ class LeaderRole:
         responsive = {name for name, at_s in self._core.last_response_s.items() if at_s > since_s}
         return self._core.is_majority(responsive | {self._name})
 
+    def extend_timeouts(self, by_s: float) -> None:
+        """Give the followers more time to respond."""
+        for name in self._core.last_response_s:
+            self._core.last_response_s[name] += by_s
+
+    def observe_commit(self, commit_s: float) -> None:
+        """Make allowance for a slow commit of any replica, also in the timeouts that are already running."""
+        before_s = self.allowance.seconds
+        self.allowance.observe(commit_s, self._monotonic())
+        self.extend_timeouts(max(0.0, self.allowance.seconds - before_s))
+
     # --- responses from followers -------------------------------------------------------------------------------------
 
     def on_append_response(self, node: str, message: AppendResponse) -> None:
@@ -143,6 +158,9 @@ class LeaderRole:
         if follower is None:
             return  # no longer a member
         now_s = self._monotonic()
+        if message.commit_us > SLOW_S * 1e6 and message.commit_us != follower.commit_us:
+            self.observe_commit(message.commit_us / 1e6)
+        follower.commit_us, follower.is_slow = message.commit_us, message.is_slow
         if message.ok:
             follower.accepted(message.match_index, message.part_end, now_s)
         else:
@@ -160,7 +178,7 @@ class LeaderRole:
         if node in core.match_index:
             core.match_index[node] = max(core.match_index[node], message.match_index) if message.trusted else 0
             if message.trusted:
-                core.last_response_s[node] = now_s
+                core.last_response_s[node] = now_s + self.allowance.seconds
         self._host.on_follower_status(node, message)
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
@@ -229,7 +247,8 @@ class LeaderRole:
     @property
     def healthy_members(self) -> set[str]:
         """The leader itself, and the trusted followers that are connected and have responded recently."""
-        since_s, followers = self._monotonic() - self._tuning.election_min_s, self._replication.followers
+        since_s = self._monotonic() - self._tuning.election_min_s - self.allowance.seconds
+        followers = self._replication.followers
         return {self._name} | {name for name in self._connected & followers.keys() if followers[name].echo_s > since_s}
 
     def promote_learner(self) -> None:
@@ -265,9 +284,26 @@ class LeaderRole:
             target = self._replication.followers.get(to or "")
             if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
                 return
+            if target.is_slow and not self._syncs.slow_s:  # it would hand back
+                return
         if self.may_propose and self._core.voters != {self._name}:
-            self.handover.start(to, self._monotonic() + self._tuning.handover_timeout_s)
+            self.handover.start(to, self._monotonic() + self._tuning.handover_timeout_s + self.allowance.seconds)
             self.handovers[cause] += 1
+
+    def hand_over_if_slow(self) -> None:
+        """Hand over to the fastest follower if this replica's disk is much slower. Every commit waits for that disk."""
+        slow_us, now_s = self._syncs.slow_s * 1e6, self._monotonic()
+        if not slow_us or now_s < self._next_slow_handover_s or not self.may_propose:
+            return
+        candidates = (self._eligible().keys() & self.healthy_members) - self.last_choice
+        faster = [
+            (follower.commit_us, name)
+            for name, follower in self._replication.followers.items()
+            if name in candidates and follower.is_caught_up and 0 < follower.commit_us * SLOWER_FACTOR < slow_us
+        ]
+        if faster:
+            self._next_slow_handover_s = now_s + HANDOVER_BACKOFF_S
+            self.transfer(min(faster)[1], "slow_disk")
 
     @property
     def handover_candidates(self) -> dict[str, int]:

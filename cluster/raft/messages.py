@@ -65,6 +65,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     wall_ms, clock_ms: this replica's wall clock, and its cluster time (0 if unknown).
     part_end: bytes received of the entry after `match_index`, if the request carried a part of it.
     estimate_ms: while it has no cluster time, its estimate of that (`cluster.raft.clock`).
+    commit_us, is_slow: how long its last commit took, or 0, and whether its disk is slow (`cluster.raft.sync_times`).
     """
 
     urgent: ClassVar[bool] = False
@@ -80,6 +81,8 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     clock_ms: int = 0
     part_end: int = 0
     estimate_ms: int = 0
+    commit_us: int = 0
+    is_slow: bool = False
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
@@ -102,20 +105,26 @@ class PreVoteResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """Requests a vote in `term`. Response: `Vote`, or none. `forced`: the leader is handing over to the sender."""
+    """Requests a vote in `term`. Response: `Vote`, or none. `forced`: the leader is handing over to the sender.
+
+    `round` counts the repetitions of the request in this term. Releases up to 0.3.0 respond only to the first.
+    """
 
     urgent: ClassVar[bool] = False
     term: int
     last_index: int
     last_term: int
     forced: bool
+    round: int = 0
 
 
 class Vote(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """Grants the sender's vote in `term`."""
+    """Grants the sender's vote in `term`, for the `RequestVote` with the same `round`. See `AppendResponse` too."""
 
     urgent: ClassVar[bool] = False
     term: int
+    round: int = 0
+    commit_us: int = 0
 
 
 class TimeoutNow(msgspec.Struct, array_like=True, frozen=True, tag=7):

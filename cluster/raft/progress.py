@@ -61,6 +61,9 @@ class Progress:
     """Index after which the follower will need the log once its snapshot is installed. 0 if not known yet."""
     last_ack_s: float = -inf
     """Time at which the follower last acknowledged a message in flight."""
+    commit_us: int = 0
+    is_slow: bool = False
+    """The state of its disk, as in its latest `AppendResponse`."""
     _catch_up_round: tuple[int, float] = (0, -inf)
     _in_flight: deque[_InFlight] = field(default_factory=deque)
     _in_flight_bytes: int = 0

@@ -27,6 +27,7 @@ from pysyncobj.version import VERSION
 from trimaran.cluster.raft.host import Context
 from trimaran.cluster.raft.journal import BrokenInvariantError, Journal
 from trimaran.cluster.raft.log import Log
+from trimaran.cluster.raft.sync_times import Allowance
 from trimaran.cluster.raft.timeouts import Timeouts
 
 _PINNED = "0.3.17"
@@ -69,6 +70,11 @@ class ElectionHooks(Protocol):
 
 class LeaderHooks(Protocol):
     """The calls that PySyncObj makes on a leader. Implemented by `cluster.raft.leader`."""
+
+    allowance: Allowance
+
+    def extend_timeouts(self, by_s: float) -> None:
+        """Give the followers more time to respond."""
 
     def on_elected(self) -> None:
         """Prepare to lead. Called before the term's empty entry is appended."""
@@ -280,6 +286,16 @@ class RaftCore(_SyncObjBase):
         """Index of the empty entry with which this leader started its term."""
         return self._SyncObj__noopIDx or 0
 
+    @property
+    def is_candidate(self) -> bool:
+        """Whether this replica has campaigned in the current term, and knows no winner."""
+        return self._SyncObj__raftState == _CANDIDATE
+
+    @property
+    def voted_for(self) -> str | None:
+        """This replica's vote in the current term."""
+        return self._SyncObj__votedForNodeId
+
     def is_majority(self, names: set[str]) -> bool:
         """Return whether `names` includes a majority of the voters."""
         return 2 * len(self.voters & names) > len(self.voters)
@@ -368,6 +384,7 @@ class RaftCore(_SyncObjBase):
         self._leader_role.on_elected()
         super()._SyncObj__onBecomeLeader()
         self.leader = self._name
+        self._leader_role.extend_timeouts(self._leader_role.allowance.seconds)
 
     def _SyncObj__getEntries(
         self, index: int, count: int | None = None, bytes_max: int | None = None

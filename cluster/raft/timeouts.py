@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from trimaran.cluster.raft.sync_times import Allowance
 from trimaran.cluster.raft.tuning import Tuning
 
 
@@ -14,17 +15,20 @@ class Timeouts:
         self._tuning, self._rng = tuning, rng
         self.election_delay_s = 0.0
         """Extra wait before campaigning, so that this replica becomes leader only if no other one can."""
+        self.allowance = Allowance(tuning.election_min_s / 2)
+        """For this replica's own slow commits. If its disk is slow, the leader's may well be too."""
 
     def election_s(self) -> float:
         """Return how long a follower waits for a message from a leader."""
-        return self._rng.uniform(self._tuning.election_min_s, self._tuning.election_max_s) + self.election_delay_s
+        timeout_s = self._rng.uniform(self._tuning.election_min_s, self._tuning.election_max_s)
+        return timeout_s + self.election_delay_s + self.allowance.seconds
 
     def jitter_s(self) -> float:
         """Return the short wait before campaigning when there is no leader to wait for."""
         return self._rng.uniform(0.0, self._tuning.jitter_s) + self.election_delay_s
 
     def candidacy_s(self) -> float:
-        """Return how long a candidate waits for votes."""
+        """Return how long a candidate waits for the votes of one round."""
         return self._rng.uniform(0.5, 1) * self._tuning.candidacy_s
 
     def retry_s(self) -> float:

@@ -14,21 +14,21 @@ elect a first leader. The rules are:
     *admits* it. Let t be the time of the first response in which the replica told that leader it is untrusted. The
     leader admits it when
 
-    (1) a majority of the voters, not counting the replica, has responded to a message sent at least one candidacy
-        (`Tuning.candidacy_s`) after t, and
+    (1) a majority of the voters, not counting the replica, has responded to a message sent at least one round of a
+        candidacy (`Tuning.candidacy_s`) after t, and
     (2) the replica holds, and the others have committed, every entry that was in the leader's log at t.
 
     An admission counts as a vote for that leader in its term.
 
 Why admission is safe. Let W be wiped and then admitted by the leader L in term T, and let Q be the majority in (1).
 
-First, the votes that W has forgotten. No leader was elected in a term above T before the candidacies of those votes
+First, the votes that W has forgotten. No leader was elected in a term above T before the rounds of those votes
 expired. Suppose one was, and take the lowest such term. All memberships in that leader's log come from leaders of terms
 up to T. A membership changes by one voter at a time, and only after the previous change and an entry of its leader's
 own term are committed (`cluster.raft.membership`). So that leader's membership equals L's or differs from it by one
 voter. Hence the majority that elected it shares a member with Q, and that member is not W. The member then voted in a
 term above T before it responded to L in term T, which is impossible. So W's forgotten votes have elected no leader
-above T. They never will, because a vote that arrives after its candidacy has expired is ignored (`Elections.on_vote`).
+above T. They never will, because a vote counts only within the round that requested it (`Elections.on_vote`).
 In T itself the admission is W's vote, whatever it voted before: L has already been elected in T, and W supports no
 other candidate in it. In terms below T, W no longer votes.
 

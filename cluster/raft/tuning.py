@@ -38,7 +38,7 @@ class Tuning:
 
     @property
     def candidacy_s(self) -> float:
-        """Maximum duration of a candidacy. Later votes are ignored."""
+        """Maximum duration of a round of a candidacy. Later votes must be requested again (`cluster.raft.trust`)."""
         return 2 * self.election_retry_s
 
     handover_timeout_s: float = 1.0

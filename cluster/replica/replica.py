@@ -364,9 +364,10 @@ class Replica:
             self._timekeeper.poll()
         engine, begun_s = self.engine, self._monotonic()
         self._store.commit(engine.commit_index)
+        commit_s = self._monotonic() - begun_s
         if engine.last_index != engine.durable_index:  # a tick without entries does not measure the disk
-            self.metrics.commits.observe(self._monotonic() - begun_s)
-        engine.synced()
+            self.metrics.commits.observe(commit_s)
+        engine.synced(commit_s)
         self._outbox.release()
 
     def _update_leadership(self) -> Leadership | None:
@@ -560,6 +561,7 @@ class Replica:
             store_state=store_state(engine, health.cause, self._staleness),
             is_at_size_limit=disk_space.size_limit is not None,
             clock_skews_s=self._timekeeper.wall_clocks.skews_s,
+            slow_sync_ms=round(1000 * engine.syncs.slow_s),
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+import trimaran.api.stream.departures
 import trimaran.cluster.client.client
 import trimaran.cluster.replica.timekeeping
 import trimaran.storage.machine
@@ -24,8 +25,10 @@ from trimaran.cluster.leader.wall_clocks import WallClocks
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.leader import LeaderRole
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.progress import Progress
+from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.reset import ResetPoll
@@ -35,6 +38,7 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MIN, read_level
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.settle import Extend
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.sessions import OpenSession
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -96,6 +100,15 @@ class TornDisk(Disk):
         super().stop()
         if store is not None and store._writing:
             self._rest.checkpoint.records = dict(store._state.values)
+
+
+class SilentlyTruncatedDisk(Disk):
+    """A disk on which the store does not notice that its log was cut short."""
+
+    def cut_log(self, last_index: int) -> None:
+        loss = self._rest.loss
+        super().cut_log(last_index)
+        self._rest.loss = loss
 
 
 def _read_unchecked(store: CorruptedStore, index: int, offset: int, size: int) -> bytes:
@@ -275,6 +288,12 @@ BROKEN: dict[str, Variant] = {
     "takes-steps-for-downtime": Variant(patches={ClusterClock: {"estimate_ms": _estimate_from_wall_clock}}),
     "keeps-own-time": Variant(patches={ClusterClock: {"set": _set_only_forwards}}),
     "never-steps-calendar": Variant(patches={WallClocks: {"compare": lambda *_: 0}}),
+    "repeats-no-vote": Variant(patches={RaftCore: {"voted_for": None}}),
+    "leads-with-slow-disk": Variant(patches={LeaderRole: {"hand_over_if_slow": lambda self: None}}),
+    "trusts-truncated-log": Variant(disk=SilentlyTruncatedDisk),
+    "ends-changed-leases": Variant(
+        patches={trimaran.api.stream.departures: {"EndLeases": lambda queue, claims, _: Extend(queue, claims, 0)}}
+    ),
     "keeps-stale-filter-results": Variant(patches={trimaran.storage.rules.filter_indexes: {"_add_matches": _add_old}}),
     "skips-unindexed-messages": Variant(
         patches={trimaran.storage.rules.filter_indexes: {"end_of_indexed": lambda state, queue, filter_index: ID_END}}

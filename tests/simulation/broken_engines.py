@@ -118,8 +118,7 @@ class CountsVotesTwice(Elections):
     """Counts duplicate votes from one voter."""
 
     def on_vote(self, voter: str, message: Vote) -> None:
-        self._votes.discard(voter)
-        super().on_vote(voter, message)
+        self._core.on_vote(voter, message.term)
 
 
 class AdmitsImmediately(LeaderRole):

@@ -52,6 +52,8 @@ class Disk:
     def __init__(self, rng: random.Random, commit_s: tuple[float, float], copy_s: float) -> None:
         self.rng, self.commit_s, self.copy_s = rng, commit_s, copy_s
         self.slowness = 1.0
+        self.sync_s = 0.0
+        """The time that each sync adds. A commit with entries has one, and a checkpoint two more."""
         self.room_bytes: int | None = None
         self.trouble: StepFault | None = None
         self.flipped: set[int] = set()
@@ -86,6 +88,13 @@ class Disk:
         self._rest = self._note = self._members = self.trouble = self.room_bytes = None
         self.founders = []
         self.flipped.clear()
+
+    def cut_log(self, last_index: int) -> None:
+        """Lose the end of the log, as far as the checkpoint does not cover it. No process may be running."""
+        store = MemoryStore()
+        store._load(self._rest)
+        store.cut_log(last_index)
+        self._rest = store._committed()
 
     def meta(self, name: str) -> bytes | None:
         """Return a durable meta value, whether or not a process is running."""
@@ -136,7 +145,7 @@ class Disk:
         return self.trouble is not None
 
     def heal(self) -> None:
-        self.slowness, self.room_bytes, self.trouble = 1.0, None, None
+        self.slowness, self.sync_s, self.room_bytes, self.trouble = 1.0, 0.0, None, None
 
     @contextmanager
     def trusted(self) -> Iterator[None]:
@@ -278,14 +287,18 @@ class DiskStore(MemoryStore):
         super().begin()
 
     def _is_checkpoint_due(self) -> bool:
-        return self.checkpoint_index == 0 or self._disk.rng.random() < self._disk.save_chance
+        is_due = self.checkpoint_index == 0 or self._disk.rng.random() < self._disk.save_chance
+        if is_due and self._disk.sync_s and self.applied[0] > self.checkpoint_index:
+            self._process.spend(2 * self._disk.sync_s)
+        return is_due
 
     def commit(self, committed_index: int = 0) -> None:
         disk = self._disk
         self._step(brings_entries=self._has_appended)
+        syncs = (self._has_appended or self._checkpoint_requested) + 2 * self._checkpoint_requested
         self._has_appended = False
         low_s, high_s = disk.commit_s
-        self._process.spend((low_s + (high_s - low_s) * disk.rng.random()) * disk.slowness)
+        self._process.spend((low_s + (high_s - low_s) * disk.rng.random()) * disk.slowness + syncs * disk.sync_s)
         super().commit(committed_index)
         disk.committed()
         self._step()

@@ -123,22 +123,28 @@ KINDS = {
 CLOCK_KINDS = {"clock_step": 4, "vm_pause": 3, "restart_all": 4, "wrong_clock_at_start": 1, "downtime": 1}
 """Lasting faults of the clocks, and the restarts that expose them. Some seeds get them on top of their other faults."""
 STEPS_S = (2.0, 45.0, 3000.0, 3660.0, 9 * 3600.0, 5 * 86_400.0, 730 * 86_400.0)
-SCENARIOS = dict.fromkeys(
-    (
-        "stale_acks_after_wipe",
-        "late_acks",
-        "reelected_leader",
-        "rejoin_under_load",
-        "snapshot_behind_log",
-        "obsolete_snapshot",
-        "read_after_failover",
-        "damaged_quorum_member",
-        "keyed_receive_retry",
-        "large_send",
-        "interrupted_large_entry",
-    ),
-    1,
-) | dict.fromkeys(("all_logs_damaged", "two_states_damaged", "late_refusal", "full_at_resend", "late_original"), 1)
+EPISODES = {"slow_syncs": 45.0, "slow_leader": 40.0, "truncated_log": 22.0, "returning_consumer": 15.0}
+"""Scenarios with their own checks, and the length of an episode for each. Most seeds end with one of them."""
+SCENARIOS = (
+    dict.fromkeys(EPISODES, 1)
+    | dict.fromkeys(
+        (
+            "stale_acks_after_wipe",
+            "late_acks",
+            "reelected_leader",
+            "rejoin_under_load",
+            "snapshot_behind_log",
+            "obsolete_snapshot",
+            "read_after_failover",
+            "damaged_quorum_member",
+            "keyed_receive_retry",
+            "large_send",
+            "interrupted_large_entry",
+        ),
+        1,
+    )
+    | dict.fromkeys(("all_logs_damaged", "two_states_damaged", "late_refusal", "full_at_resend", "late_original"), 1)
+)
 """Scenarios run only when named in `--faults`, and one per episode, because later faults could hide their effect."""
 NEED_FIVE_MACHINES = frozenset({"reelected_leader", "snapshot_behind_log", "interrupted_large_entry"})
 """Scenarios that need five machines."""
@@ -212,6 +218,9 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
         add_upgrade(plan)
     if not only and random.Random(f"has clock faults {seed}").random() < CLOCKS_SHARE:
         add_clock_faults(plan)
+    if not only and plan.level_max == LEVEL_MAX:
+        last = random.Random(f"last episode {seed}")
+        plan.episodes.append(_episode(last, names, {last.choice(list(EPISODES)): 1}))
     if plan.has_fault(CLOCK_KINDS):
         plan.clients.append(Clients("dated_producer", len(plan.clients), 2.0))
     return plan
@@ -269,7 +278,8 @@ def _episode(rng: random.Random, names: tuple[str, ...], kinds: dict[str, int]) 
     gap_s = rng.choice((0.5, 1.5, 4.0))
     events, at_s = [], rng.uniform(0.0, 2.0)
     if SCENARIOS.keys() >= kinds.keys():
-        return Episode(22.0, [_event(rng, 5.0, rng.choice(list(kinds)), names)])
+        kind = rng.choice(list(kinds))
+        return Episode(EPISODES.get(kind, 22.0), [_event(rng, 5.0, kind, names)])
     while at_s < faults_s:
         kind = rng.choices(list(kinds), list(kinds.values()))[0]
         events.append(_event(rng, at_s, kind, names))
@@ -306,6 +316,8 @@ def _event(rng: random.Random, at_s: float, kind: str, names: tuple[str, ...]) -
     }.get(kind, 0.0)
     if kind == "downtime":
         for_s, value = rng.choice((0.0, 60.0)), rng.choice((2.0, 5.0, 5.0, 40.0))
+    elif kind in ("slow_syncs", "slow_leader"):
+        value = rng.choice((0.1, 0.15, 0.5))
     elif kind in CLOCK_KINDS:
         value = rng.choice((1, -1)) * rng.choice(STEPS_S)
     return Event(round(at_s, 4), kind, who[:count], round(for_s, 4), round(value, 4))

@@ -10,7 +10,9 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
+import tests.simulation.disk_scenarios
 import tests.simulation.resends
+import tests.simulation.returning
 import tests.simulation.upgrades  # noqa: F401 (these modules register faults)
 from tests.simulation.broken import UNBROKEN, Variant
 from tests.simulation.clients import Client

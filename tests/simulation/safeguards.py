@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from trimaran.cluster.election_log import HANDOVERS
+
 SEEDS_MIN = 40
 """The number of seeds with unrestricted faults from which a campaign must trigger every safeguard."""
 
@@ -12,9 +14,12 @@ LOGGED = {
     "the calendar follows the wall clocks": "calendar steps",
     "downtime is not counted": "downtimes not counted",
     "kept leases that changed after they were examined": "extended leases kept",
+    "the log has lost entries": "lost log ends found",
+    HANDOVERS["slow_disk"]: "handovers for a slow disk",
+    HANDOVERS["no_room"]: "handovers for a full disk",
 }
 """The counter for each log event, or for each cause of a handover."""
-COUNTED = ("cluster time resumed", "copies installed", "entries mended")
+COUNTED = ("cluster time resumed", "elections with slow syncs", "copies installed", "entries mended")
 
 
 def triggered_by(event: Mapping[str, Any]) -> str | None:

@@ -15,7 +15,7 @@ import pytest
 from tests.simulation.__main__ import digest
 from tests.simulation.broken import BROKEN
 from tests.simulation.minimise import Minimiser
-from tests.simulation.plan import Clients, Episode, Event, Plan, make
+from tests.simulation.plan import EPISODES, Clients, Episode, Event, Plan, make
 from tests.simulation.run import RunResult, run_plan
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
@@ -158,6 +158,24 @@ def test_clock_faults_end_nothing_early_and_dates_follow(variant: str) -> None:
     assert outcome.totals.get("gains of time excused", 0) == 1, "only the founding"
     expected = "dates follow the wall clocks" if variant == "never-steps-calendar" else "nothing ends early"
     assert run_plan(plan, BROKEN[variant]).check == expected
+
+
+@pytest.mark.parametrize(
+    ("scenario", "value", "safeguard", "variant", "check"),
+    [
+        ("slow_syncs", 0.5, "elections with slow syncs", "repeats-no-vote", "slow disks elect a leader"),
+        ("slow_leader", 0.15, "handovers for a slow disk", "leads-with-slow-disk", "a slow leader hands over"),
+        ("truncated_log", 0, "lost log ends found", "trusts-truncated-log", "leaders hold all committed entries"),
+        ("returning_consumer", 0, "extended leases kept", "ends-changed-leases", "a lease is exclusive"),
+    ],
+)
+def test_scenario_triggers_its_safeguard_and_fails_without_it(scenario, value, safeguard, variant, check) -> None:
+    plan = quiet(Event(2.0, scenario, ["leader", "follower"], 2.0, value))
+    plan.episodes[0].faults_s = EPISODES[scenario]
+    outcome = run_plan(plan)
+    assert outcome.check is None, describe(outcome)
+    assert outcome.totals[safeguard] > 0
+    assert run_plan(plan, BROKEN[variant]).check == check
 
 
 def test_membership_changes_include_removal_of_leader() -> None:

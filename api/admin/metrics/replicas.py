@@ -51,8 +51,8 @@ def replica_metrics(replica: ReplicaScrape) -> Iterator[Metric]:
     yield steps
     handovers = counters(
         "trimaran_handovers",
-        "Leadership handovers that this replica started, by cause: stop, removal, damage (to its store), or "
-        "no_room (it is low on disk space and others are not).",
+        "Leadership handovers that this replica started, by cause: stop, removal, damage (to its store), "
+        "no_room (it is low on disk space and others are not), slow_disk, or balance (between shards).",
         "cause",
     )
     for cause in get_args(Cause):
