@@ -15,7 +15,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 @lru_cache(maxsize=1024)
 def timestamp(at_ms: int) -> str:
-    """Format a cluster time."""
+    """Format a calendar time."""
     return f"{_second(at_ms // 1000)}.{at_ms % 1000:03d}Z"
 
 
@@ -25,7 +25,7 @@ def _second(at_s: int) -> str:
 
 
 def read_time(text: str, field: str) -> int:
-    """Parse a timestamp into cluster time in milliseconds. Raises `Problem`."""
+    """Parse a timestamp into calendar time in milliseconds. Raises `Problem`."""
     try:
         at = parse_time(text)
     except ValueError as error:

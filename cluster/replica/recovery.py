@@ -43,6 +43,7 @@ from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.protocols import StorageFailure, Store
 from trimaran.storage.base.store_key import store_folder
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
 from trimaran.storage.operations.shards.operations import PutShardMap
 from trimaran.storage.placement import read_shard_map
@@ -89,7 +90,7 @@ def summarize(store: Store, founders: Membership) -> StoreSummary:
         journal.last_term,
         journal.last_index,
         applied_index,
-        journal.clock_ms() or clock_ms(store),
+        read_calendar(store).date_of(journal.clock_ms() or clock_ms(store)),
         is_trusted(store) and not store.has_lost_data,
         bool(store.meta(REMOVED_META)),
     )

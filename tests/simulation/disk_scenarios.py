@@ -63,6 +63,12 @@ def slow_leader(world: World, leader: Machine, follower: Machine, others: list[s
     )
 
 
+@scenario(10.0)
+def full_leader(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """Only the leader's disk is full. `tests.simulation.disk_space` checks that it hands over."""
+    leader.disk.room_bytes = 1000
+
+
 @scenario(20.0)
 def truncated_log(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """A bare majority commits entries and crashes. One log is cut short, and only the outdated start with it."""

@@ -123,7 +123,13 @@ KINDS = {
 CLOCK_KINDS = {"clock_step": 4, "vm_pause": 3, "restart_all": 4, "wrong_clock_at_start": 1, "downtime": 1}
 """Lasting faults of the clocks, and the restarts that expose them. Some seeds get them on top of their other faults."""
 STEPS_S = (2.0, 45.0, 3000.0, 3660.0, 9 * 3600.0, 5 * 86_400.0, 730 * 86_400.0)
-EPISODES = {"slow_syncs": 45.0, "slow_leader": 40.0, "truncated_log": 22.0, "returning_consumer": 15.0}
+EPISODES = {
+    "slow_syncs": 45.0,
+    "slow_leader": 40.0,
+    "truncated_log": 22.0,
+    "returning_consumer": 15.0,
+    "full_leader": 15.0,
+}
 """Scenarios with their own checks, and the length of an episode for each. Most seeds end with one of them."""
 SCENARIOS = (
     dict.fromkeys(EPISODES, 1)
@@ -219,8 +225,7 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
     if not only and random.Random(f"has clock faults {seed}").random() < CLOCKS_SHARE:
         add_clock_faults(plan)
     if not only and plan.level_max == LEVEL_MAX:
-        last = random.Random(f"last episode {seed}")
-        plan.episodes.append(_episode(last, names, {last.choice(list(EPISODES)): 1}))
+        plan.episodes.append(_episode(rng, names, {list(EPISODES)[seed % len(EPISODES)]: 1}))
     if plan.has_fault(CLOCK_KINDS):
         plan.clients.append(Clients("dated_producer", len(plan.clients), 2.0))
     return plan

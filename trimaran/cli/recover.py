@@ -186,7 +186,7 @@ def _warn_of_shards(node: Survivor, found: list[StoreSummary], plan: ShardRecove
 
 def _losses(shard: SurvivorShard, each: StoreSummary) -> list[str]:
     """Describe what the recovery of one store loses."""
-    at = f" at {timestamp(each.clock_ms)}, cluster time" if each.clock_ms else ""
+    at = f" at {timestamp(each.clock_ms)}" if each.clock_ms else ""
     warnings = [
         f"this node's log ends with entry {each.last_index} of term {each.last_term}{at}. Later writes "
         "are LOST. That includes acks, so messages that were already processed may be delivered again."

@@ -181,9 +181,7 @@ def scrub_metrics(replica: ReplicaScrape) -> Iterator[Metric]:
         counter = counters(name, help_)
         counter.add_metric([], value)
         yield counter
-    yield gauge(
-        "trimaran_scrub_ended_seconds", "Cluster time at the end of the last scrub pass.", value=own.ended_ms / 1000
-    )
+    yield gauge("trimaran_scrub_ended_seconds", "When the last scrub pass ended.", value=own.ended_ms / 1000)
     yield gauge("trimaran_scrub_ailing_nodes", "Nodes known to be damaged.", value=len(own.ailing))
     yield gauge(
         "trimaran_scrub_damaged_messages",

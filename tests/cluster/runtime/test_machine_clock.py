@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.cluster.raft.clock import FAR_MS
 from trimaran.cluster.replica_process import _new_clock
 from trimaran.cluster.runtime import machine_clock
 
@@ -23,8 +22,8 @@ DENIED = -1
         (machine_clock.TIME_ERROR, 60, False),
         (DENIED, None, False),
         (DENIED, 60, True),
-        (DENIED, FAR_MS / 1000, False),  # the clock was stepped forward after the last synchronization
-        (DENIED, -FAR_MS / 1000, False),
+        (DENIED, 3600, False),  # the clock was stepped forward after the last synchronization
+        (DENIED, -3600, False),
     ],
 )
 def test_machine_clock_is_synchronized(
@@ -47,8 +46,14 @@ def test_cluster_time_counts_on_while_the_machine_is_suspended(monkeypatch: pyte
     readings, week_ms = {time.CLOCK_BOOTTIME: 10.0}, 7 * 86_400_000
     monkeypatch.setattr(time, "clock_gettime", readings.__getitem__)
     clock = _new_clock()
-    for passed_ms in (0, week_ms):
-        readings[time.CLOCK_BOOTTIME] += passed_ms / 1000
-        clock.record_own_wall_clock("a", 1_000_000 + passed_ms)
-        clock.steer(1, 0)
-        assert (clock.now_ms(), clock.is_waiting) == (1_000_000 + passed_ms, False)
+    clock.set(1_000_000)
+    readings[time.CLOCK_BOOTTIME] += week_ms / 1000
+    assert clock.now_ms() == 1_000_000 + week_ms
+
+
+@pytest.mark.parametrize(("content", "expected"), [("f00d\n", "f00d"), (None, "")])
+def test_machine_clock_reads_the_boot_id_if_there_is_one(monkeypatch, tmp_path, content, expected) -> None:
+    if content is not None:
+        (tmp_path / "boot_id").write_text(content)
+    monkeypatch.setattr(machine_clock, "BOOT_ID_FILE", str(tmp_path / "boot_id"))
+    assert machine_clock.boot_id() == expected
