@@ -7,6 +7,7 @@ a failed run.
 from __future__ import annotations
 
 import argparse
+import random
 import shutil
 import subprocess
 import sys
@@ -20,12 +21,15 @@ from tests.chaos.fault_releases import SWITCHES
 from tests.chaos.faults import FAULTS
 from tests.chaos.growth import GROWTH_FAULTS
 from tests.chaos.run import VERDICT, Plan, Verdict, print_progress, summary
-from tests.chaos.table import table
+from tests.chaos.safeguards import untriggered
+from tests.chaos.table import table, triggered
 from tests.chaos.tools import in_sandbox, install, obstacle
 from tests.releases.checkout import RELEASES, WORKING_TREE, missing_history
 
 SKIPPED = 77
 """Exit code when chaos cannot run here."""
+FIRST_MAX = 2
+"""A run of a campaign begins with up to this many faults whose safeguards have not acted yet."""
 
 
 def parse() -> argparse.Namespace:
@@ -90,8 +94,10 @@ def main() -> int:
         print_progress(f"skipped: {why}")
         return SKIPPED
     verdicts: list[Verdict] = []
+    required = arguments.faults if arguments.runs > 1 and not arguments.grow else ()
     for number in range(arguments.runs):
         nodes = arguments.nodes[number % len(arguments.nodes)]
+        missing = list(dict.fromkeys(untriggered(triggered(verdicts), required).values()))
         plan = Plan(
             nodes,
             arguments.seconds,
@@ -101,6 +107,7 @@ def main() -> int:
             arguments.broken,
             first_release(number + 1, arguments.upgrade_every),
             number % 4 in (0, 3) or arguments.faults == ("rotate-key",),  # half of the runs, with both sizes
+            tuple(random.Random(number).sample(missing, min(len(missing), FIRST_MAX))),
         )
         release = plan.release or WORKING_TREE.name
         release += ", encrypted" if plan.is_encrypted else ""
@@ -113,7 +120,10 @@ def main() -> int:
             with arguments.results.open("ab") as file:
                 file.write(msgspec.json.encode(verdict) + b"\n")
     sys.stdout.write(table(verdicts) + "\n")
-    return 1 if any(verdict.violations for verdict in verdicts) else 0
+    zeros = untriggered(triggered(verdicts), required)
+    for event, fault in zeros.items():
+        print_progress(f'FAILED: no node logged "{event}", which {fault} should cause')
+    return 1 if zeros or any(verdict.violations for verdict in verdicts) else 0
 
 
 def one(plan: Plan, module: str) -> Verdict | None:

@@ -6,6 +6,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from tests.chaos.fleet import Fleet
 from tests.processes.nodes import POLL_S
@@ -24,6 +25,8 @@ class Fault:
     runs_alone = False
     keeps_majority = True
     """Whether the cluster can accept writes during the fault."""
+    needs_newest_level = False
+    """Whether the fault must wait until an upgrade is finished, because earlier releases do not survive it."""
     hold_s = (2.0, 8.0)
 
     def __init__(self, fleet: Fleet, rng: random.Random) -> None:
@@ -47,6 +50,12 @@ class Fault:
     def some(self, count: int) -> list[str]:
         """Return `count` random nodes."""
         return sorted(self.rng.sample(self.names, count))
+
+
+async def wait_for(seconds: float) -> None:
+    """Let real time pass, to pace a client."""
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.Event().wait(), seconds)
 
 
 async def wait_until(condition: Callable[[], bool], timeout_s: float = TIMEOUT_S) -> bool:

@@ -14,9 +14,19 @@ from itertools import zip_longest
 from tests.chaos.fault import Fault
 from tests.chaos.fault_calls import KillAtCommit, KillAtCopy, KillAtInstall, KillCopier, SyncFails, Wipe, WriteFails
 from tests.chaos.fault_clients import SilentClients, SlowClients
-from tests.chaos.fault_clocks import ClockJump
+from tests.chaos.fault_clocks import (
+    ClockJump,
+    PausedMachines,
+    StepAll,
+    StepAndRestart,
+    StepMost,
+    StepOne,
+    WrongClockAtStart,
+    WrongYearAtStart,
+)
 from tests.chaos.fault_disks import DiskFull, DiskLow, FewFlippedBits, FlippedBits, LostTail, PowerCut
 from tests.chaos.fault_keys import RotateKey
+from tests.chaos.fault_logs import CutLog, DeletedLog
 from tests.chaos.fault_members import GrowAndShrink, Replace
 from tests.chaos.fault_networks import Cut, CutAll, CutHalves, CutLeader, CutOneWay, CutRing, Loss, SlowLinks
 from tests.chaos.fault_processes import (
@@ -31,19 +41,29 @@ from tests.chaos.fault_processes import (
     RollingRestart,
 )
 from tests.chaos.fault_releases import SwitchBySnapshot, SwitchRelease
+from tests.chaos.fault_syncs import SlowDisks, SlowLeaderDisk
 
 FAMILIES: dict[str, tuple[type[Fault], ...]] = {
     "processes": (Kill, KillLeader, KillMajority, KillAll, Pause, PauseLeader, PauseMajority, Freeze, RollingRestart),
     "system calls": (KillAtCommit, SyncFails, WriteFails),
     "copies": (Wipe, KillAtCopy, KillAtInstall, KillCopier),
-    "disks": (PowerCut, DiskLow, DiskFull),
-    "damage": (FlippedBits, FewFlippedBits, LostTail),
+    "disks": (PowerCut, DiskLow, DiskFull, SlowDisks, SlowLeaderDisk),
+    "damage": (FlippedBits, FewFlippedBits, LostTail, CutLog, DeletedLog),
     "networks": (Cut, CutLeader, CutHalves, CutAll, CutOneWay, CutRing, Loss, SlowLinks),
     "clients": (SilentClients, SlowClients),
     "members": (Replace, GrowAndShrink),
     "releases": (SwitchRelease, SwitchBySnapshot),
     "keys": (RotateKey,),
-    "clocks": (ClockJump,),
+    "clocks": (
+        ClockJump,
+        StepAll,
+        StepMost,
+        StepOne,
+        StepAndRestart,
+        PausedMachines,
+        WrongClockAtStart,
+        WrongYearAtStart,
+    ),
 }
 FAULTS = {kind.name: kind for kinds in FAMILIES.values() for kind in kinds}
 """Every fault by its name."""

@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.disks import Disk
+from tests.chaos.inside.virtual_machine import VirtualMachine
 from tests.chaos.network import HTTP_PORT, RAFT_PORT, Network
+from tests.chaos.timer_history import Era
 from tests.chaos.tools import run
 from tests.cluster.network.certs import Authority
 from tests.processes.nodes import POLL_S, Cluster, Node, eventually
@@ -76,6 +78,10 @@ class Fleet(Cluster):
         self.directory, self.rng, self.broken = directory, random.Random(seed), broken
         self.network, self.authority = Network(), Authority(directory / "certs")
         self.disks: dict[str, Disk] = {}
+        self.machines: dict[str, VirtualMachine] = {}
+        self.offset_s = 0
+        """How far the wall clocks of most nodes are from this machine's."""
+        self.eras = [Era(time.time() - time.monotonic())]
         self.trouble: list[str] = []
         """Node behaviour that no injected fault explains."""
         self._wanted: set[str] = set()
@@ -121,6 +127,7 @@ class Fleet(Cluster):
         """Make a node run `release` from its next start on."""
         node, self.releases[name] = self.nodes[name], release
         release.install(node)
+        node.environment["TRIMARAN_CHAOS_MACHINE"] = str(self._machine_file(name)) if release is WORKING_TREE else ""
         node.environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(INSIDE), node.environment["PYTHONPATH"])))
 
     @property
@@ -138,7 +145,8 @@ class Fleet(Cluster):
     def _build(self, name: str) -> None:
         self.network.add(name)
         self.disks[name] = Disk(self.nodes[name].directory.parent, self.disk_bytes)
-        self.set_clock(name, 0)
+        self.machines[name] = VirtualMachine(self._machine_file(name))
+        self.set_clock(name, self.offset_s)
 
     async def __aenter__(self) -> Fleet:
         run("mount", "-t", "tmpfs", "tmpfs", "/run")
@@ -254,6 +262,35 @@ class Fleet(Cluster):
         return [
             f"{log.stem} logged {what}" for log in logs for what in forbidden_events(log.read_text(errors="replace"))
         ]
+
+    def times_logged(self, event: str) -> int:
+        """Return how often the nodes, including removed ones, have logged an event that begins with these words."""
+        return sum(log.read_bytes().count(f'"{event}'.encode()) for log in self.directory.glob("n*.log"))
+
+    async def insist(self, method: str, path: str, document: Any = None, **headers: str) -> Any:
+        """Repeat a request on random nodes until it has succeeded, and return its JSON body."""
+
+        async def attempt() -> list[Any]:
+            status, response = await self.call(self.rng.choice(self.serving), method, path, document, **headers)
+            is_done = 200 <= status < 300 or (method, status) == ("DELETE", 404)
+            assert is_done or status in (0, 503, 507), f"{method} {path}: {status} {response}"
+            return [response] if is_done else []
+
+        return (await eventually(attempt, f"{method} {path} succeeds", RECOVERY_S))[0]
+
+    async def probe(self, name: str, body: str = "") -> dict[str, Any] | None:
+        """Send a message that no consumer takes. Return its ID and timestamp, or None if it is not confirmed."""
+        status, response = await self.call(name, "POST", "/v1/queues/probe/messages", {"body": body})
+        return response["messages"][0] if status == 201 else None
+
+    async def diagnosed(self, code: str, name: str) -> None:
+        """Wait until `doctor` reports a problem of a node."""
+
+        async def is_reported() -> bool:
+            status, response = await self.call(self.rng.choice(self.serving), "GET", "/v1/problems")
+            return status == 200 and (code, name) in [(each["code"], each.get("node")) for each in response["problems"]]
+
+        await eventually(is_reported, f"doctor reports {code} for {name}", RECOVERY_S)
 
     def shard_pid(self, name: str, replica: str = "") -> int | None:
         """Return the PID of the node's shard, the process that writes to its disk, or that of the given replica."""
@@ -371,6 +408,9 @@ class Fleet(Cluster):
         await eventually(is_clean, "the scrub finds nothing damaged", RECOVERY_S)
 
     # --- clocks -------------------------------------------------------------------------------------------------------
+
+    def _machine_file(self, name: str) -> Path:
+        return self.directory / f"{name}.machine"
 
     def _clock_file(self, name: str) -> Path:
         return self.directory / f"{name}.clock"

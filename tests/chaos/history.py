@@ -16,9 +16,10 @@ from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
 from math import inf
 
-from trimaran.cluster.raft.clock import SLEW
 from trimaran.storage.limits import ID_END
 
+SLEW = 0.01
+"""The fraction by which a duration may end early, because the cluster time of earlier releases can run fast."""
 SHOWN_MAX = 5
 """The maximum number of examples in a violation."""
 
@@ -44,6 +45,8 @@ class Sending:
     kinds: list[str] = field(default_factory=list)
     """The attribute that filters match, for each body. Empty if the queue is not filtered."""
     delay_s: float = 0.0
+    is_refused: bool = False
+    """Whether the only attempt was answered with "not done", so that the batch must not have been stored."""
 
 
 @dataclass(slots=True, eq=False)
@@ -184,7 +187,7 @@ class History:
         A message that was confirmed or delivered must still be there unless its ack was requested.
         """
         sent = [sending for sending in self.sendings if sending.queue == queue]
-        attempted = sum(len(sending.bodies) for sending in sent)
+        attempted = sum(len(sending.bodies) for sending in sent if not sending.is_refused)
         there = {message_id for sending in sent for message_id in sending.message_ids or ()}
         acked: set[int] = set()
         perhaps: set[int] = set()
@@ -239,6 +242,8 @@ def _check_queue(sendings: list[Sending], receivings: list[Receiving], found: Fi
     unexpected = seen - attempted
     found.unexpected += len(unexpected)
     _report(found, "unexpected", "was delivered and never sent", unexpected)
+    refused = {body for sending in sendings if sending.is_refused for body in sending.bodies}
+    _report(found, "refused", "was delivered although its send was refused", refused & seen)
 
     _check_identities(sendings, messages, found)
     kinds = {body: kind for sending in sendings for body, kind in zip(sending.bodies, sending.kinds, strict=False)}

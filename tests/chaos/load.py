@@ -37,6 +37,8 @@ CREDIT_MAX = 8
 """The largest credit of a subscription. It is small, because credit that is left after a failure excuses messages."""
 SUBSCRIPTION_IDLE_S = 1.0
 """A consumer gives up subscriptions that deliver nothing for this long."""
+KEYLESS_REQUESTS = 6
+"""The number of concurrent requests over which a producer spreads a batch for a keyless queue."""
 HTTP_ONLY = ("receive", "publish", "transaction")
 
 
@@ -57,6 +59,8 @@ class LoadProfile:
     """The share of unfiltered receives on those queues. Draining always filters, so that filter bugs are not masked."""
     delayed_queues: tuple[str, ...] = ()
     """The queues to which most batches are sent with a delay."""
+    keyless_queues: tuple[str, ...] = ()
+    """The queues that get concurrent sends without idempotency keys, which a gateway combines. None is retried."""
     topics: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The standard queues of each topic. Producers publish to a topic as often as they send to a queue."""
     forwards: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -253,7 +257,12 @@ class Load:
                 size = int(profile.body_bytes_max * rng.random() ** 3)
                 bodies.append(f"{client}-{next(self._numbers)}-".ljust(size, "x"))
             target = rng.choice([*profile.queues, *profile.topics])
-            await (self._publish if target in profile.topics else self._send)(rng, target, bodies)
+            if target in profile.keyless_queues:
+                with self._random_node(rng) as name:
+                    parts = filter(None, (bodies[first::KEYLESS_REQUESTS] for first in range(KEYLESS_REQUESTS)))
+                    await asyncio.gather(*(self._send_once(name, target, part) for part in parts))
+            else:
+                await (self._publish if target in profile.topics else self._send)(rng, target, bodies)
             if profile.pause_s:
                 await self._pause(rng.expovariate(1 / profile.pause_s))
 
@@ -273,6 +282,19 @@ class Load:
         request = await self._request("send", rng, f"/v1/queues/{queue}/messages", {"messages": messages})
         if request.response is not None:
             _confirm(sending, request, request.response["messages"])
+
+    async def _send_once(self, name: str, queue: str, bodies: list[str]) -> None:
+        (sending,) = self._record_sendings((queue,), bodies)
+        document = {"messages": [_message(body) for body in bodies]}
+        status, response = await self.cluster.call(name, "POST", f"/v1/queues/{queue}/messages", document)
+        outcome = response.get("outcome", "") if status else "unknown"
+        self.history.answers[f"keyless-send {status} {outcome}".rstrip()] += 1
+        if status == 201:
+            _confirm(sending, _Request(sending.requested_s, time.monotonic()), response["messages"])
+        elif status in (0, 503, 507):
+            sending.is_refused = outcome != "unknown"
+        else:
+            self.history.surprises.append(f"send: {status} {response}")
 
     async def _publish(self, rng: random.Random, topic: str, bodies: list[str]) -> None:
         sendings = self._record_sendings(self.profile.topics[topic], bodies)

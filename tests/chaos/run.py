@@ -20,7 +20,10 @@ from tests.chaos.faults import FAULTS, spread
 from tests.chaos.fleet import Fleet
 from tests.chaos.history import Findings, History, check
 from tests.chaos.load import Load, LoadProfile
+from tests.chaos.returning import ReturningConsumers, check_extensions
+from tests.chaos.safeguards import SAFEGUARDS
 from tests.chaos.subscribers import Outage, Subscribers
+from tests.chaos.timers import Timers
 from tests.processes.nodes import POLL_S
 from tests.releases.checkout import WORKING_TREE, checkout
 
@@ -38,10 +41,11 @@ MIXED_SHARE = 0.8
 PAUSE_S = (0.5, 3.0)
 """The minimum and maximum pause between two faults."""
 PROFILE = LoadProfile(
-    queues=("q", "r", "f", "s", "d"),
+    queues=("q", "r", "f", "s", "d", "k"),
     fifo_queues=("f",),
     filtered_queues=("s",),
     delayed_queues=("d",),
+    keyless_queues=("k",),
     stream_share=0.5,
     subscribed_queues=("r", "f", "s", "d"),
     batch_max=20,
@@ -93,6 +97,8 @@ class Verdict:
     """Faults for which there was no time."""
     shard_changes: dict[str, int] = field(default_factory=dict)
     """In a growth run, how many plans were completed and cancelled."""
+    safeguards: dict[str, int] = field(default_factory=dict)
+    """How often the nodes logged each event of `SAFEGUARDS`."""
 
 
 def print_progress(text: str) -> None:
@@ -117,6 +123,8 @@ class Plan:
     release: str = ""
     is_encrypted: bool = False
     """With a `release`, the nodes adopt encryption after their upgrade."""
+    first: tuple[str, ...] = ()
+    """The faults with which the run begins, after any upgrade."""
 
 
 class Run:
@@ -131,6 +139,7 @@ class Run:
         self.episodes: list[Episode] = []
         self.left_out: list[str] = []
         self.shard_changes = Counter[str]()
+        self.safeguards: dict[str, int] = {}
 
     async def go(self) -> Verdict:
         """Execute the run and return its verdict."""
@@ -141,6 +150,8 @@ class Run:
             load = Load(fleet, fleet.serving, self.profile, self.plan.seed)
             await load.prepare()
             self.subscribers = Subscribers(fleet, fleet.serving)
+            self.timers, self.returning = Timers(fleet, plan.seed), ReturningConsumers(fleet, plan.seed)
+            await fleet.insist("PUT", "/v1/queues/probe", {})
             self.began_s = time.monotonic()
             load.start()
             try:
@@ -151,7 +162,7 @@ class Run:
                     for kind in each.kinds
                 )
                 await load.quiet()
-                await load.drain()
+                await asyncio.gather(load.drain(), self.timers.finish(), self.returning.finish())
                 is_drained = True
                 for shard, digests in (await fleet.digests()).items():
                     if len(set(digests.values())) != 1:
@@ -159,6 +170,8 @@ class Run:
             except AssertionError as error:
                 violations.append(f"liveness: {error}")
             violations += [f"node: {trouble}" for trouble in fleet.trouble + fleet.defects()]
+            violations += self.timers.check(drained=is_drained) + check_extensions(self.returning.extensions)
+            self.safeguards = {event: fleet.times_logged(event) for event in SAFEGUARDS}
         found = self._check(load.history, drained=is_drained)
         if violations or found.violations:
             (self.directory / HISTORY).write_bytes(msgspec.json.encode(load.history))
@@ -184,6 +197,7 @@ class Run:
             violations + found.violations,
             self.left_out,
             dict(self.shard_changes),
+            self.safeguards,
         )
 
     # --- faults -------------------------------------------------------------------------------------------------------
@@ -194,7 +208,10 @@ class Run:
             left.remove(RotateKey.name)
         await self._pause(load)
         if self.plan.release:
+            later = [name for name in left if FAULTS[name].needs_newest_level]
+            left = [name for name in left if name not in later]
             await self._faults(fleet, load, left, MIXED_SHARE * self.plan.seconds)
+            left += later
             await finish_upgrade(fleet)
             print_progress(
                 f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished"
@@ -203,7 +220,13 @@ class Run:
                 await adopt_encryption(fleet, name)
             switches = [name for name in left if name in SWITCHES]
         await self.subscribers.start()  # not before the upgrade, because earlier releases waste attempts
+        await self.timers.start()
+        await self.returning.start()
         left = [name for name in left if name not in SWITCHES]
+        for name in self.plan.first:
+            if time.monotonic() < self.began_s + self.plan.seconds:
+                await self._episode(fleet, load, [FAULTS[name](fleet, self.rng)])
+                await self._pause(load)
         await self._faults(fleet, load, left, self.plan.seconds)
         self.left_out = switches + left if self.plan.once else []
 
@@ -239,6 +262,8 @@ class Run:
         repairs = [await fault.await_repair() for fault in faults]
         await fleet.recovered()
         episode.recovered_s = time.monotonic() - healed_s
+        if self.timers.tasks and any(fault.layer == "clock" for fault in faults):
+            await self.timers.await_calendar()
         episode.told = "; ".join(filter(None, [*reported, *repairs]))
         for fault in faults:
             for name in fault.hit:
@@ -257,7 +282,7 @@ class Run:
         """Sleep for `seconds`, but raise immediately if a task of the load fails."""
         ends_s = time.monotonic() + seconds
         while time.monotonic() < ends_s:
-            for task in [*load.producers, *load.consumers]:
+            for task in [*load.producers, *load.consumers, *self.timers.tasks, *self.returning.tasks]:
                 if task.done():
                     task.result()
             await asyncio.sleep(POLL_S)
@@ -302,6 +327,8 @@ def summary(verdict: Verdict) -> str:
     ]
     if worst is not None:
         lines.append(f"  worst recovery: {worst.recovered_s:.2f} s after {' + '.join(worst.kinds)}")
+    if triggered := +Counter(verdict.safeguards):
+        lines.append(f"  safeguards: {_listed(triggered)}")
     if verdict.shard_changes:
         lines.append(f"  changes of the shards: {_listed(verdict.shard_changes)}")
     if verdict.left_out:

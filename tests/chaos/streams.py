@@ -19,8 +19,8 @@ BROKEN = ("broken", 0, None)
 class Stream:
     """An open stream to one node. Frames go to the listener of their id."""
 
-    def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
-        self._socket, self._ids = socket, count(1)
+    def __init__(self, socket: aiohttp.ClientWebSocketResponse, url: str) -> None:
+        self._socket, self.url, self._ids = socket, url, count(1)
         self._listeners: dict[int, asyncio.Queue[Any]] = {}
         self._reader = asyncio.create_task(self._read())
 
@@ -89,7 +89,7 @@ class Streams:
             if url in self._streams and self._streams[url].is_open:  # Another caller was faster.
                 await socket.close()
             else:
-                self._streams[url] = Stream(socket)
+                self._streams[url] = Stream(socket, url)
         return self._streams[url]
 
     async def close(self) -> None:

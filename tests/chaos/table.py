@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from tests.chaos.faults import FAULTS
 from tests.chaos.run import Verdict
+from tests.chaos.safeguards import SAFEGUARDS
+
+
+def triggered(verdicts: Sequence[Verdict]) -> Counter[str]:
+    """Return how often each safeguard acted in all runs."""
+    return sum((Counter(verdict.safeguards) for verdict in verdicts), Counter[str]())
 
 
 def table(verdicts: Sequence[Verdict]) -> str:
-    """Return a table of the results of all runs, by fault."""
+    """Return a table of the results of all runs, by fault, and one of the safeguards."""
     lines = [
         "| Fault | How it is made | Times | Runs | Operations | Lost | Unexplained duplicates | Worst first write | "
         "Worst recovery |",
@@ -29,6 +36,8 @@ def table(verdicts: Sequence[Verdict]) -> str:
             f"{f'{max(writes):.1f} s' if writes else '–'} | "
             f"{max(episode.recovered_s for episode in episodes):.1f} s |"
         )
+    counts = triggered(verdicts)
+    lines += ["", "| Safeguard | Times |", "|---|---|", *(f"| {event} | {counts[event]} |" for event in SAFEGUARDS)]
     bad, runs_count = sum(bool(verdict.violations) for verdict in verdicts), len(verdicts)
     lines += [
         "",

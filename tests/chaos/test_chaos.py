@@ -14,9 +14,11 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import __main__ as command
+from tests.chaos.fault_syncs import HANDED_OVER
 from tests.chaos.faults import FAMILIES, FAULTS, spread
 from tests.chaos.fleet import FORBIDDEN_EVENTS, forbidden_events
-from tests.chaos.run import take
+from tests.chaos.run import Plan, Verdict, take
+from tests.chaos.safeguards import SAFEGUARDS
 from tests.chaos.tools import obstacle
 from tests.processes.nodes import eventually
 
@@ -75,6 +77,29 @@ def test_upgrade_runs_come_in_turn_and_are_skipped_with_a_reason_without_history
     monkeypatch.setattr(command, "missing_history", lambda release: "this clone is shallow")
     assert command.first_release(3, 3) == ""
     assert capsys.readouterr().err == "the upgrade in run 3 is skipped: this clone is shallow\n"
+
+
+@pytest.mark.parametrize(("handovers", "exit_code"), [(0, 1), (1, 0)])
+def test_campaign_repeats_a_fault_until_its_safeguard_acts_and_fails_on_a_zero(
+    monkeypatch: pytest.MonkeyPatch, handovers: int, exit_code: int
+) -> None:
+    firsts = []
+
+    def one(plan: Plan, module: str) -> Verdict:
+        firsts.append(plan.first)
+        return Verdict(plan.seed, 3, 1, 0, 0, 0, 0, 0, {}, {}, safeguards={HANDED_OVER: handovers})
+
+    monkeypatch.setattr(command, "one", one)
+    monkeypatch.setattr(command, "obstacle", lambda: None)
+    monkeypatch.setattr(sys, "argv", ["chaos", "--runs", "2", "--faults", "kill-one,slow-leader-disk"])
+    assert command.main() == exit_code
+    assert firsts == [("slow-leader-disk",), () if handovers else ("slow-leader-disk",)]
+
+
+def test_safeguards_name_existing_faults_and_log_events() -> None:
+    sources = "".join(path.read_text() for package in ("api", "cluster") for path in Path(package).rglob("*.py"))
+    assert set(SAFEGUARDS.values()) <= FAULTS.keys()
+    assert [event for event in SAFEGUARDS if f'"{event}' not in sources] == []
 
 
 @pytest.fixture(scope="module")

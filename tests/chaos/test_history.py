@@ -429,3 +429,12 @@ def test_lost_subscription_explains_one_unseen_delivery_of_a_message_whatever_it
     events = (sent("a", ids=[1]), received(given(1, "a", 30, attempt=3)))
     assert not found(*events, unused_credit(1), unused_credit(1)).violations
     assert found(*events, unused_credit(8)).unexplained == 1
+
+
+def test_refused_send_must_not_be_stored() -> None:
+    refused = replace(sent("a"), is_refused=True)
+    assert not found(refused).violations
+    assert History([refused]).expected("q") == (0, 0)
+    assert found(refused, received(given(1, "a", 1))).violations == [
+        "refused: 1 times a message was delivered although its send was refused: a"
+    ]

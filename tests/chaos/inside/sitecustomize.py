@@ -1,7 +1,7 @@
 """Offsets the wall clock by the value in a file. Python imports this at the start of every node process.
 
-It also applies the deliberate bug, if one is selected (`tests.chaos.broken`). SIGURG, which other programs
-ignore, makes the process log the stacks of its threads.
+It also applies the deliberate bug, if one is selected (`tests.chaos.broken`), and the faults of a `virtual_machine`.
+SIGURG, which other programs ignore, makes the process log the stacks of its threads.
 
 libfaketime would work for any program, but version 0.9.10 mishandles timed waits on the monotonic clock, so CPython
 threads hang for seconds. In a node, only Python code reads the wall clock.
@@ -37,3 +37,8 @@ if "TRIMARAN_CHAOS_BROKEN" in os.environ:
 faulthandler.register(signal.SIGURG)
 time.time = lambda: _time() + _offset_s()
 time.time_ns = lambda: _time_ns() + _offset_s() * 1_000_000_000
+
+if os.environ.get("TRIMARAN_CHAOS_MACHINE"):
+    from virtual_machine import VirtualMachine
+
+    VirtualMachine(Path(os.environ["TRIMARAN_CHAOS_MACHINE"])).enter()

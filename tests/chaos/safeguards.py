@@ -1,0 +1,26 @@
+"""The safeguards that a campaign must trigger. One that never acts is untested, however many runs pass."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from tests.chaos.fault_logs import LOG_IS_SHORT
+from tests.chaos.fault_syncs import HANDED_OVER
+
+SAFEGUARDS = {
+    LOG_IS_SHORT: "cut-log",
+    "the store is damaged": "flipped-bits",
+    "the replica is repaired": "flipped-bits",
+    "snapshot installed": "wipe",
+    "storage failed": "sync-fails",
+    HANDED_OVER: "slow-leader-disk",
+    "the calendar follows the wall clocks": "step-all-clocks",
+    "downtime is not counted": "wrong-year-at-start",
+    "kept leases that changed after they were examined": "slow-links",
+}
+"""The event that a node logs when each safeguard acts, and the fault that is most likely to cause it."""
+
+
+def untriggered(counts: Mapping[str, int], faults: Collection[str]) -> dict[str, str]:
+    """Return the part of `SAFEGUARDS` that belongs to `faults` and has no count."""
+    return {event: fault for event, fault in SAFEGUARDS.items() if fault in faults and not counts.get(event)}
