@@ -5,8 +5,9 @@ from __future__ import annotations
 from tests.chaos.fault import Fault
 from tests.chaos.fleet import RECOVERY_S
 from tests.processes.nodes import eventually
+from trimaran.cluster.election_log import HANDOVERS
 
-HANDED_OVER = "handing over because this disk is slow"
+HANDED_OVER = HANDOVERS["slow_disk"]
 
 
 class SlowDisks(Fault):
@@ -45,10 +46,17 @@ class SlowLeaderDisk(Fault):
         self.slow, self.handovers = await fleet.leader(), fleet.times_logged(HANDED_OVER)
         fleet.machines[self.slow].delay_syncs(delay_s)
 
-        async def is_replaced() -> bool:  # on a busy machine, an election may come before the handover
-            return await fleet.leader() != self.slow
+        async def has_handed_over() -> bool:
+            if (leader := await fleet.leader()) == self.slow:
+                return False
+            if fleet.times_logged(HANDED_OVER) > self.handovers:
+                return True
+            await self.heal()  # a busy machine has caused an election, so the new leader gets the slow disk
+            self.slow = leader
+            fleet.machines[leader].delay_syncs(delay_s)
+            return False
 
-        await eventually(is_replaced, f"{self.slow} hands over because of its slow disk", RECOVERY_S)
+        await eventually(has_handed_over, "a leader with a slow disk hands over", RECOVERY_S)
         await fleet.diagnosed("slow-disk", self.slow)
         return f"syncs of {delay_s * 1000:.0f} ms on {self.slow}"
 
@@ -59,4 +67,4 @@ class SlowLeaderDisk(Fault):
         handovers = self.fleet.times_logged(HANDED_OVER) - self.handovers
         if handovers > 1:
             self.fleet.trouble.append(f"the slow disk of {self.slow} caused {handovers} handovers")
-        return "it handed over" if handovers else "it lost an election"
+        return ""

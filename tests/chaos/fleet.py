@@ -264,8 +264,8 @@ class Fleet(Cluster):
         ]
 
     def times_logged(self, event: str) -> int:
-        """Return how often the nodes, including removed ones, have logged an event that begins with these words."""
-        return sum(log.read_bytes().count(f'"{event}'.encode()) for log in self.directory.glob("n*.log"))
+        """Return how often the nodes, including removed ones, have logged an event or a cause with this text."""
+        return sum(log.read_bytes().count(f'"{event}"'.encode()) for log in self.directory.glob("n*.log"))
 
     async def insist(self, method: str, path: str, document: Any = None, **headers: str) -> Any:
         """Repeat a request on random nodes until it has succeeded, and return its JSON body."""

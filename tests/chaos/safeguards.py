@@ -18,7 +18,7 @@ SAFEGUARDS = {
     "downtime is not counted": "wrong-year-at-start",
     "kept leases that changed after they were examined": "slow-links",
 }
-"""The event that a node logs when each safeguard acts, and the fault that is most likely to cause it."""
+"""The event or cause that a node logs when each safeguard acts, and the fault that is most likely to trigger it."""
 
 
 def untriggered(counts: Mapping[str, int], faults: Collection[str]) -> dict[str, str]:

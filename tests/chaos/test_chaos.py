@@ -99,7 +99,7 @@ def test_campaign_repeats_a_fault_until_its_safeguard_acts_and_fails_on_a_zero(
 def test_safeguards_name_existing_faults_and_log_events() -> None:
     sources = "".join(path.read_text() for package in ("api", "cluster") for path in Path(package).rglob("*.py"))
     assert set(SAFEGUARDS.values()) <= FAULTS.keys()
-    assert [event for event in SAFEGUARDS if f'"{event}' not in sources] == []
+    assert [event for event in SAFEGUARDS if f'"{event}"' not in sources] == []
 
 
 @pytest.fixture(scope="module")
