@@ -11,7 +11,7 @@ SAFEGUARDS = {
     LOG_IS_SHORT: "cut-log",
     "the store is damaged": "flipped-bits",
     "the replica is repaired": "flipped-bits",
-    "snapshot installed": "wipe",
+    "snapshot installed": "switch-by-snapshot",
     "storage failed": "sync-fails",
     HANDED_OVER: "slow-leader-disk",
     "the calendar follows the wall clocks": "step-all-clocks",
