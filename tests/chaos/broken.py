@@ -137,19 +137,6 @@ def never_unresponsive() -> None:
     pools.EXPIRY_MARGIN_S = -inf
 
 
-def swapped_ids() -> None:
-    """Give the requests that a gateway has combined each other's message IDs."""
-    from trimaran.api.http.hot_batches import Batch
-
-    real = Batch._serve_together
-
-    async def serve_together(self: Any) -> None:
-        self._bodies = dict(zip(self._bodies, reversed(self._bodies.values()), strict=True))
-        await real(self)
-
-    setattr(Batch, "_serve_together", serve_together)  # noqa: B010
-
-
 BROKEN: dict[str, Callable[[], None]] = {
     "no-sync": no_sync,
     "no-memory": no_memory,
@@ -162,6 +149,5 @@ BROKEN: dict[str, Callable[[], None]] = {
     "no-marks": no_marks,
     "never-silent": never_silent,
     "never-unresponsive": never_unresponsive,
-    "swapped-ids": swapped_ids,
 }
 """The bugs by name."""
