@@ -13,6 +13,7 @@ from pathlib import Path
 from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.lookup import read_calendar
 from trimaran.storage.queries.summary import clock_ms
 
 FILE = "lost-writes.txt"
@@ -24,7 +25,7 @@ def describe_loss(store: DiskStore) -> str:
     if store.damage is not None:
         parts.append(str(store.damage))
     with suppress(DamageError):
-        at_ms = clock_ms(store)
+        at_ms = read_calendar(store).date_of(clock_ms(store))
         since = f" after {datetime.fromtimestamp(at_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}" if at_ms else ""
         parts.append(f"sends and acks that were acknowledged{since} may be gone")
     return "; ".join(parts)
