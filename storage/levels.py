@@ -103,7 +103,7 @@ RETROACTIVE_DELAY_LEVEL = 9
 # --- level 10 ---------------------------------------------------------------------------------------------------------
 
 CALENDAR_LEVEL = 10
-"""The calendar can differ from cluster time, and follows steps of the wall clocks (`storage.instants`)."""
+"""The calendar can differ from cluster time, and follows steps of the wall clocks (`storage.dates`)."""
 END_LEASES_LEVEL = 10
 """The leases of a lost consumer end only if they have not changed since they were found (`EndLeases`)."""
 

@@ -9,7 +9,6 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import GarbledMessage, StoredMessage
 from trimaran.storage.bodies import read_block
-from trimaran.storage.instants import Calendar, decode_calendar
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.push import PushTarget, decode_push_target
@@ -119,9 +118,3 @@ def find_push_target(state: State, queue: str) -> PushTarget | None:
     """Read the push target of a queue, if it has one."""
     found = state.get(keys.push_target_key(queue))
     return None if found is None else decode_push_target(found)
-
-
-def read_calendar(state: State) -> Calendar:
-    """Read the calendar. Without a record, it equals cluster time."""
-    found = state.get(keys.CALENDAR_KEY)
-    return Calendar() if found is None else decode_calendar(found)

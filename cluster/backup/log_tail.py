@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.cluster.backup.catalog import OBJECT_BYTES, ShardPoint, Uploads
-from trimaran.storage.instants import Calendar
+from trimaran.storage.dates import Calendar
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.network.wire import FRAME_BYTES_MAX, MemberChangeResponse
 from trimaran.cluster.raft.messages import Message
-from trimaran.storage.instants import Calendar
+from trimaran.storage.dates import Calendar
 from trimaran.storage.operations.entry import ITEM_HEADER, Outcome, encode_outcome
 
 

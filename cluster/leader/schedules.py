@@ -18,9 +18,9 @@ from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import encode_block
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.limits import SCHEDULE_CATCH_UP_MAX, SCHEDULE_LATE_MS
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import FireSchedule

@@ -1,4 +1,4 @@
-"""Compares the voters' wall clocks with the cluster's calendar (`storage.instants`), and decides when it must step.
+"""Compares the voters' wall clocks with the cluster's calendar (`storage.dates`), and decides when it must step.
 
 The calendar moves only as far as a majority of the wall clocks is off in the same direction. One wrong clock therefore
 has no effect, even while only two of three nodes run. A step back is taken at once, because it delivers nothing early.

@@ -22,7 +22,8 @@ import msgspec
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.raft.messages import SnapshotChunk, SnapshotRequest
-from trimaran.storage.instants import Calendar, Instant
+from trimaran.storage.dates import Calendar
+from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import OutcomeT_co, Query

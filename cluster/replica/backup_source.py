@@ -27,7 +27,7 @@ from trimaran.cluster.raft.messages import Message, SnapshotChunk
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
-from trimaran.storage.lookup import read_calendar
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 from trimaran.storage.placement import find_ownership, read_shard_map
 

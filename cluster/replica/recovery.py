@@ -43,7 +43,7 @@ from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.protocols import StorageFailure, Store
 from trimaran.storage.base.store_key import store_folder
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.lookup import read_calendar
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
 from trimaran.storage.operations.shards.operations import PutShardMap
 from trimaran.storage.placement import read_shard_map

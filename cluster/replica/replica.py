@@ -47,8 +47,8 @@ from trimaran.cluster.replica.timekeeping import Timekeeper
 from trimaran.cluster.replica.upgrades import Upgrades
 from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import LEVEL_MAX
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused

@@ -8,7 +8,7 @@ from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.cluster.raft.engine import Engine
 from trimaran.storage.base.protocols import Store
-from trimaran.storage.lookup import read_calendar
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.queries.summary import clock_ms, dead_lettered_count, queue_count
 
 

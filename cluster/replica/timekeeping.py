@@ -13,8 +13,8 @@ from trimaran.cluster.raft.clock import STABLE_S, ClockReference, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import CALENDAR_LEVEL, read_level
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.timers import SetCalendar
 from trimaran.storage.queries.summary import clock_ms

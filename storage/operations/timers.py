@@ -35,7 +35,7 @@ class TimersRun(msgspec.Struct, array_like=True, frozen=True, tag=8):
 
 
 class SetCalendar(Command[Done], frozen=True, tag=180):
-    """Set how far the calendar is ahead of cluster time from now on (`storage.instants`). No duration changes."""
+    """Set how far the calendar is ahead of cluster time from now on (`storage.dates`). No duration changes."""
 
     traits = CommandTraits(
         CALENDAR_LEVEL,

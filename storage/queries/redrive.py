@@ -13,14 +13,14 @@ from functools import lru_cache
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
+from trimaran.storage.dates import Calendar, read_calendar
 from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import Filter, FilterScope
-from trimaran.storage.instants import Calendar
 from trimaran.storage.levels import read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, REDRIVE_LOOK_BYTES_MAX, REDRIVE_LOOK_SEGMENTS_MAX
-from trimaran.storage.lookup import find_queue, read_calendar, read_messages, segments_after
+from trimaran.storage.lookup import find_queue, read_messages, segments_after
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.redrive import (
     DeadLetterGroup,

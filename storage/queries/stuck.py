@@ -14,8 +14,9 @@ from itertools import islice
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES
-from trimaran.storage.lookup import find_queue, read_calendar, state_of
+from trimaran.storage.lookup import find_queue, state_of
 from trimaran.storage.operations.search import (
     FailingSchedule,
     FailingSchedules,

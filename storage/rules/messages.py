@@ -8,8 +8,8 @@ import msgspec
 
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import LIFETIMES_LEVEL
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation

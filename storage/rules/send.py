@@ -6,9 +6,9 @@ import struct
 
 import msgspec
 
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.refusals import (
     BODY_TOO_LARGE,
     DEDUP_ID_REQUIRED,

@@ -1,4 +1,4 @@
-"""Rules for steps of the calendar (`storage.instants`), and for messages that wait for a date (`at`).
+"""Rules for steps of the calendar (`storage.dates`), and for messages that wait for a date (`at`).
 
 Such messages are delayed until the cluster time that corresponds to their date. Their `Lifetime` record keeps the date.
 After a step, a sweep gives them a new due time. A timer that fires before the sweep has reached its chunk does the
@@ -12,9 +12,9 @@ from itertools import islice
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import CALENDAR_LEVEL
 from trimaran.storage.limits import SCHEDULE_LATE_MS
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.refusals import MALFORMED, Refused
 from trimaran.storage.operations.timers import SetCalendar

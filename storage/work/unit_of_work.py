@@ -16,6 +16,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL, TIMER_TURNS_LEVEL, read_level
 from trimaran.storage.limits import (
@@ -26,7 +27,6 @@ from trimaran.storage.limits import (
     PIECES_MAX,
     SESSION_WINDOW_MS,
 )
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
 from trimaran.storage.work import lanes, lifetimes, usage, workflow_steps
@@ -109,7 +109,7 @@ class UnitOfWork:
 
     @property
     def date_ms(self) -> int:
-        """The entry's calendar time (`storage.instants`)."""
+        """The entry's calendar time (`storage.dates`)."""
         return self.now_ms + read_calendar(self.state).offset_ms
 
     def finish(self) -> None:

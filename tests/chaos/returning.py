@@ -17,7 +17,6 @@ from tests.chaos.fault import wait_for
 from tests.chaos.fleet import Fleet
 from tests.chaos.history import SHOWN_MAX
 from tests.chaos.streams import Stream, Streams
-from trimaran.cluster.presence import CHECK_S, SILENT_CHECKS
 
 QUEUES = tuple(f"returning-{number}" for number in range(3))
 """Each has one consumer and one message, which is never acked."""
@@ -25,8 +24,8 @@ GRACE_S = 0.3
 AIM_S = (-0.01, 0.02)
 """When a consumer comes back, relative to the end of its grace period."""
 OPTIONS = {"lease_ms": 4000, "return_after_ms": int(GRACE_S * 1000)}
-SILENCE_S = SILENT_CHECKS * CHECK_S
-"""The consumers of a gateway that is silent for this long are absent, so their leases may end."""
+SILENCE_S = 1.5
+"""A gateway that is cut off for longer may lose its connection to the leader, which makes its consumers absent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +38,7 @@ class Extension:
 
 
 def check_extensions(extensions: list[Extension]) -> list[str]:
-    """Return the violations: extended leases that ended before their gateway can have been silent."""
+    """Return the violations: extended leases that ended before their gateway can have been cut off."""
     found = [each for each in extensions if each.taken_s < each.requested_s + SILENCE_S]
     if not found:
         return []

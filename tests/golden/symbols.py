@@ -18,7 +18,7 @@ from trimaran.storage import keys, machine, properties, records, settings
 from trimaran.storage import limits as _limits
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.instants import Calendar
+from trimaran.storage.dates import Calendar
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL, read_level
 from trimaran.storage.log import format as log_format
 from trimaran.storage.log.body_export import PartialEntry

@@ -32,9 +32,9 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.storage import keys, limits, machine, records
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.block import messages_in
-from trimaran.storage.instants import Calendar
+from trimaran.storage.dates import Calendar, read_calendar
 from trimaran.storage.levels import LEVEL_MAX
-from trimaran.storage.lookup import find_queue, read_calendar
+from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import (
     ENTRY_KIND,
     Change,

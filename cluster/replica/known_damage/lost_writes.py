@@ -13,7 +13,7 @@ from pathlib import Path
 from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.lookup import read_calendar
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.queries.summary import clock_ms
 
 FILE = "lost-writes.txt"

@@ -10,8 +10,8 @@ from trimaran.cluster.raft.clock import DOWNTIME_MS_MAX, STABLE_S
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.replica.timekeeping import IDLE_ENTRY_MS
 from trimaran.storage.block import encode_block
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import CALENDAR_LEVEL
-from trimaran.storage.lookup import read_calendar
 from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import GetMessage

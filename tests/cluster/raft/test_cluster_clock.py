@@ -11,7 +11,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.timekeeping import REFERENCE_META
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.lookup import read_calendar
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send, Sent

@@ -5,8 +5,9 @@ import typing
 import msgspec
 import pytest
 
-from trimaran.storage import instants
-from trimaran.storage.instants import Calendar, Instant
+from trimaran.storage import dates
+from trimaran.storage.dates import Calendar
+from trimaran.storage.instants import Instant
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import Delivery, Received
 from trimaran.storage.operations.send import Sent
@@ -50,7 +51,7 @@ def test_calendar_dates_an_instant_by_the_step_before_it(instant_ms, date_ms):
 
 
 def test_calendar_keeps_a_bounded_number_of_steps(monkeypatch):
-    monkeypatch.setattr(instants, "CALENDAR_STEPS_MAX", 2)
+    monkeypatch.setattr(dates, "CALENDAR_STEPS_MAX", 2)
     assert Calendar().with_step(10, 1).with_step(20, 2).with_step(30, 3).steps == ((0, 2), (30, 3))
 
 

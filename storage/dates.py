@@ -1,0 +1,92 @@
+"""The calendar: the mapping from cluster time, which only counts elapsed time, to dates.
+
+The rules measure every duration in cluster time, and store instants in it. Clients see calendar time. The two are equal
+until the leader logs a step of the wall clocks (`SetCalendar`). Earlier steps are kept, so an instant in the past keeps
+its date, while a deadline moves with the calendar.
+
+A field that holds cluster time has the type `Instant`, and `Calendar.convert` turns those of an outcome into dates.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from functools import cache
+from operator import itemgetter
+from typing import Any, TypeVar, get_args, get_type_hints
+
+import msgspec
+
+from trimaran.storage import keys
+from trimaran.storage.base.protocols import State
+from trimaran.storage.instants import Instant
+from trimaran.storage.limits import CALENDAR_STEPS_MAX
+
+_T = TypeVar("_T")
+_START = itemgetter(0)
+
+
+class Calendar(msgspec.Struct, array_like=True, frozen=True):
+    """The steps of the calendar, oldest first: from each cluster time on, dates are this many milliseconds ahead."""
+
+    steps: tuple[tuple[int, int], ...] = ()
+
+    @property
+    def offset_ms(self) -> int:
+        """How far the calendar is ahead of cluster time now."""
+        return self.steps[-1][1] if self.steps else 0
+
+    def with_step(self, from_ms: int, offset_ms: int) -> Calendar:
+        """Return the calendar with a further step. Beyond the limit, the oldest step extends to all earlier times."""
+        steps = (*self.steps, (from_ms, offset_ms))
+        return Calendar(steps if len(steps) <= CALENDAR_STEPS_MAX else ((0, steps[1][1]), *steps[2:]))
+
+    def date_of(self, instant_ms: int) -> int:
+        """Return the calendar time of an `Instant`."""
+        steps = self.steps
+        if instant_ms <= 0 or not steps or instant_ms < steps[0][0]:
+            return instant_ms
+        return max(1, instant_ms + steps[bisect_right(steps, instant_ms, key=_START) - 1][1])
+
+    def instant_of(self, date_ms: int) -> int:
+        """Return the cluster time at which the calendar, as it runs now, shows `date_ms`."""
+        return date_ms - self.offset_ms
+
+    def convert(self, value: _T) -> _T:
+        """Return an outcome, or a part of one, with the date of every `Instant`. The original is not changed."""
+        found: Any = value
+        if isinstance(found, msgspec.Struct):
+            instants, nested = _fields_of(type(found))
+            if self.steps and (instants or nested):
+                changes: dict[str, Any] = {name: self.date_of(getattr(found, name)) for name in instants}
+                for name in nested:
+                    changes[name] = self.convert(getattr(found, name))
+                found = msgspec.structs.replace(found, **changes)
+        elif isinstance(found, list | tuple):
+            found = type(found)(map(self.convert, found))
+        elif isinstance(found, dict):
+            found = {key: self.convert(part) for key, part in found.items()}
+        converted: _T = found
+        return converted
+
+
+@cache
+def _fields_of(kind: type[msgspec.Struct]) -> tuple[list[str], list[str]]:
+    """Return the names of the fields that are instants, and of those that contain some."""
+    hints = get_type_hints(kind, include_extras=True)
+    names = kind.__struct_fields__
+    return [name for name in names if hints[name] == Instant], [name for name in names if _has_instants(hints[name])]
+
+
+def _has_instants(hint: Any) -> bool:
+    if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
+        return any(_fields_of(hint))
+    return any(map(_has_instants, get_args(hint)))
+
+
+_decode = msgspec.msgpack.Decoder(Calendar).decode
+
+
+def read_calendar(state: State) -> Calendar:
+    """Read the calendar of a state. Without a record, it equals cluster time."""
+    found = state.get(keys.CALENDAR_KEY)
+    return Calendar() if found is None else _decode(found)
