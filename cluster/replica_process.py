@@ -80,7 +80,6 @@ class ReplicaProcess:
         self._meter, self._metrics = ProcessMeter(), ReplicaMetrics()
         assignment = self._assignment = Assignment(config)
         self._name = assignment.name
-        self._inherited_clock: ClusterClock | None = None
         self._presence = Presence()
         self._handshake = Handshake(
             self._name,
@@ -198,7 +197,7 @@ class ReplicaProcess:
             settings,
             cluster=membership.cluster,
             damage=damage,
-            clock=self._inherited_clock or _new_clock(),
+            clock=_new_clock(),
         )
 
     def _check_members(self) -> None:
@@ -326,9 +325,7 @@ class ReplicaProcess:
             return
         _log.info("founding a shard", shard=assignment.shard, replicas=list(assignment.peers))
         self._handshake.change_shard(assignment.shard, assignment.peers)
-        self._inherited_clock = copy.clock if isinstance(copy, Replica) else None
         self._lifecycle.change_shard(configured(assignment.peers, assignment.cluster), assignment.prepare)
-        self._inherited_clock = None
         if isinstance(self._replica, Replica):
             self._replica.engine.skip_startup_delay()
         self._gateways.close_all()

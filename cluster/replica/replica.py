@@ -78,8 +78,7 @@ class Replica:
     ) -> None:
         """Build a replica on an open store.
 
-        `damage` describes known damage to the store (`cluster.replica.reset`). A copy in a split passes its `clock` on
-        to the new shard, so that no lease ends early.
+        `damage` describes known damage to the store (`cluster.replica.reset`). The default `clock` knows no boot.
         """
         monotonic, tuning, reserve_bytes = host.monotonic, settings.tuning, settings.disk_reserve_bytes
         self.name, self.metrics, self._host = name, host.metrics, host

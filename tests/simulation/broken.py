@@ -179,7 +179,7 @@ def _highest_of_majority(values: list[float], voters: int) -> float:
     return max(values) if len(values) > voters // 2 else float("-inf")
 
 
-def _estimate_from_wall_clock(clock: ClusterClock, reference: Any, wall_ms: int, last_entry_ms: int, **_: bool) -> int:
+def estimate_from_wall_clock(clock: ClusterClock, reference: Any, wall_ms: int, last_entry_ms: int, **_: bool) -> int:
     return max(wall_ms, last_entry_ms)
 
 
@@ -285,7 +285,7 @@ BROKEN: dict[str, Variant] = {
     "uses-fastest-clock": Variant(
         patches={trimaran.cluster.replica.timekeeping: {"reached_by_majority": _highest_of_majority}}
     ),
-    "takes-steps-for-downtime": Variant(patches={ClusterClock: {"estimate_ms": _estimate_from_wall_clock}}),
+    "takes-steps-for-downtime": Variant(patches={ClusterClock: {"estimate_ms": estimate_from_wall_clock}}),
     "keeps-own-time": Variant(patches={ClusterClock: {"set": _set_only_forwards}}),
     "never-steps-calendar": Variant(patches={WallClocks: {"compare": lambda *_: 0}}),
     "repeats-no-vote": Variant(patches={RaftCore: {"voted_for": None}}),

@@ -168,7 +168,7 @@ async def test_late_lease_of_a_first_copy_is_released_after_a_clock_refusal_of_t
                 connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(outcome), 0), outcome)
 
     shard.on_operation = respond
-    with pytest.raises(ClusterError, match="depend on time") as raised:
+    with pytest.raises(ClusterError, match="the clocks are ahead") as raised:
         await client.submit(Receive("q", 1, 1000, 7), timeout_ms=30_000)
     assert raised.value.outcome == "unknown"
     assert await asyncio.wait_for(released, 10) == [Claim(7, 4, 1)]

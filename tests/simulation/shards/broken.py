@@ -7,20 +7,20 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from tests.simulation.broken import estimate_from_wall_clock
 from tests.simulation.shards.environment import Patches
 from tests.simulation.shards.oracle import NOTHING_LOST, ONCE, ONE_SHARD
 from tests.simulation.shards.plan import Fault, Plan, directed
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.shards import founding
-from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.cluster.shards.change import ChangeRunner
 from trimaran.storage import placement
 from trimaran.storage.records.shards import Change, ShardMap, decode_placement
 
 _await_fence, _found, _submit = ChangeRunner._await_fence, founding._found, ShardRouter.submit
-_create_replica = ReplicaProcess._create_replica
 
 
 class Variant(NamedTuple):
@@ -59,11 +59,6 @@ def _found_any_store(store: Any, name: str, cluster: str, shard_map: ShardMap) -
     return _found(store, name, cluster, replace(shard_map, shards={shard_of(name): shard}))
 
 
-def _create_with_new_clock(process: ReplicaProcess, *args: Any) -> Any:
-    process._inherited_clock = None
-    return _create_replica(process, *args)
-
-
 # The copy on n3 is wiped after the decision, and copies the parent again before its node learns of that decision.
 _REPLACED_STORE = (
     Fault("pause", "request Fence", "n3", 2.5),
@@ -91,6 +86,6 @@ BROKEN = {
         {founding: {"_found": _found_any_store}}, directed("enable", *_REPLACED_STORE), NOTHING_LOST
     ),
     "forgets-cluster-clock": Variant(
-        {ReplicaProcess: {"_create_replica": _create_with_new_clock}}, directed("enable"), "a lease is exclusive"
+        {ClusterClock: {"estimate_ms": estimate_from_wall_clock}}, directed("enable"), "a lease is exclusive"
     ),
 }
