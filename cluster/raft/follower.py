@@ -20,6 +20,7 @@ from trimaran.cluster.raft.messages import (
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.trust import Trust
+from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
 
 
 class FollowerRole:
@@ -48,7 +49,7 @@ class FollowerRole:
         return (
             self._core.leader == node
             and message.term == self._core.current_term
-            and not message.entries
+            and not (message.entries or message.prev_fingerprint)
             and (message.part is None or message.part.end < message.part.size)
             and (message.prev_index, message.prev_term) == (journal.last_index, journal.last_term)
             and journal.durable_index == journal.last_index
@@ -75,6 +76,8 @@ class FollowerRole:
         prev_index = message.prev_index
         # Checked before `_follow`, so that a leader whose log conflicts with a committed entry is never followed.
         lacks_prev = self._log.lacks(prev_index, message.prev_term)
+        if message.prev_fingerprint and not lacks_prev:
+            self._journal.check_same(prev_index, message.prev_fingerprint)
         self._follow(node, message.term)
         self._host.on_leader_time(message.clock_ms)
         if lacks_prev:
@@ -109,6 +112,8 @@ class FollowerRole:
         for term, payload in entries:
             if index <= journal.last_index and log.lacks(index, term):
                 self._truncate(index)
+            elif index <= journal.last_index:
+                journal.check_same(index, encode_fingerprint(fingerprint_of(index, term, payload)))
             if index > journal.last_index and not log.is_fenced:
                 if log.append(index, term, payload):
                     self._core.reload_voters()

@@ -11,8 +11,9 @@ After a crash the state may be older than the journal. The entries in between ar
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 
-from trimaran.storage.base.protocols import LogEntry, Store
+from trimaran.storage.base.protocols import DamageError, LogEntry, Store
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 NO_OP = 1
@@ -98,6 +99,21 @@ class Journal:
         if index != self._last_term_lookup[0]:
             self._last_term_lookup = (index, self._store.term(index) if index else 0)
         return self._last_term_lookup[1]
+
+    def fingerprint(self, index: int) -> bytes:
+        """Return the term, size and checksum of an entry, or nothing if it is compacted, missing or damaged."""
+        if self.first_index <= index <= self.last_index:
+            with suppress(DamageError):
+                return found if any(found := self._store.fingerprint(index)) else b""
+        return b""
+
+    def check_same(self, index: int, fingerprint: bytes) -> None:
+        """Raise `ConflictError` if the leader's entry differs from one here that has the same term.
+
+        A term has two leaders if a disk that returned to an earlier moment has forgotten its vote.
+        """
+        if fingerprint and self.fingerprint(index) not in (b"", fingerprint):
+            raise ConflictError(f"entry {index} has the same term here and at the leader, but other contents")
 
     def append(self, index: int, term: int, payload: bytes) -> None:
         """Append an entry. `index` must be `last_index + 1`."""

@@ -42,6 +42,7 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     This message is urgent because the leader counts its own copy of an entry only once that is durable, and its term
     was durable before it was elected. `prev_index` 0 precedes all entries and always matches. `clock_ms` is the
     leader's cluster time (0 if unknown). `echo` is its monotonic time in seconds, which the response returns.
+    While the leader looks for the index at which the logs match, `prev_fingerprint` is that of its entry `prev_index`.
     """
 
     urgent: ClassVar[bool] = True
@@ -53,6 +54,7 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     clock_ms: int
     echo: float
     part: EntryPart | None = None
+    prev_fingerprint: bytes = b""
 
 
 class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):

@@ -181,10 +181,9 @@ class Replication:
         part: EntryPart | None = None,
     ) -> None:
         follower.heartbeat_due = False
-        prev_term = self._journal.term(prev_index)
-        self._host.send(
-            name,
-            AppendEntries(
-                self._term, prev_index, prev_term, entries, commit_index, self._host.cluster_time_ms(), now_s, part
-            ),
+        prev_term, clock_ms = self._journal.term(prev_index), self._host.cluster_time_ms()
+        fingerprint = self._journal.fingerprint(prev_index) if follower.probing else b""
+        message = AppendEntries(
+            self._term, prev_index, prev_term, entries, commit_index, clock_ms, now_s, part, fingerprint
         )
+        self._host.send(name, message)
