@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Literal, TypeVar
@@ -90,6 +90,7 @@ class Point(msgspec.Struct, frozen=True):
 
     base: the number of the snapshot point that it builds on; its own for a snapshot point.
     writer: identifies the process that wrote it. level, queues, messages: as of the snapshot.
+    ordered_from: the number from which times have never fallen. They fall only after the clocks were set back.
     """
 
     number: int
@@ -102,6 +103,7 @@ class Point(msgspec.Struct, frozen=True):
     messages: int
     added_bytes: int
     shards: list[ShardPoint]
+    ordered_from: int = 0
 
     @property
     def shard_numbers(self) -> list[int]:
@@ -221,16 +223,22 @@ class Catalog:
         return None
 
     def point_at(self, numbers: list[int], at_ms: int) -> Point | None:
-        """Return the last point that is not after `at_ms`, or None. Times never fall as numbers rise.
+        """Return the last point that is not after `at_ms`, or None.
 
         Points whose manifest is damaged are skipped, so that they do not prevent the restore of others.
         """
+        newest = self.intact_point(numbers, len(numbers) - 1)
+        if newest is None:
+            return None
+        start = bisect_left(numbers, newest.ordered_from)
+        ordered = numbers[start:]
 
         def time_of(position: int) -> int:
-            point = self.intact_point(numbers, position)
+            point = self.intact_point(ordered, position)
             return 0 if point is None else point.at_ms
 
-        return self.intact_point(numbers, bisect_right(range(len(numbers)), at_ms, key=time_of) - 1)
+        found = self.intact_point(ordered, bisect_right(range(len(ordered)), at_ms, key=time_of) - 1)
+        return found or self.point_at(numbers[:start], at_ms)
 
     def logs_of(self, point: Point) -> dict[int, list[ObjectRef]]:
         """Return the log objects between each shard's snapshot and the point, in order."""

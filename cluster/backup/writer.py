@@ -41,6 +41,8 @@ FULL_INTERVAL_MS = 7 * 86_400_000
 
 LOG_POLL_S = 1.0
 LOG_RETRY_S = 5.0
+SET_BACK_MS = 60_000
+"""After a smaller step back of the calendar, points keep the time of the last one until the calendar passes it."""
 LOG_POINT_S = 10.0
 """Interval between log points. None is written while the log does not grow."""
 
@@ -241,10 +243,15 @@ class Writer:
                     "disk is nearly full: run the backup again"
                 ) from None
         parts, sizes = zip(*(tail.finish() for tail in draft.tails.values()), strict=True)
+        at_ms, ordered_from = max(tail.at_ms for tail in draft.tails.values()), 0
+        if draft.newest is not None and draft.newest.at_ms > at_ms + SET_BACK_MS:
+            ordered_from = draft.number
+        elif draft.newest is not None:
+            at_ms, ordered_from = max(at_ms, draft.newest.at_ms), draft.newest.ordered_from
         return Point(
             number=draft.number,
             base=draft.number,
-            at_ms=max(0 if draft.newest is None else draft.newest.at_ms, *(t.at_ms for t in draft.tails.values())),
+            at_ms=at_ms,
             writer=self._token,
             release=__version__,
             level=max(summary.level for summary in draft.summaries),
@@ -252,6 +259,7 @@ class Writer:
             messages=sum(summary.messages for summary in draft.summaries),
             added_bytes=sum(sizes),
             shards=list(parts),
+            ordered_from=ordered_from,
         )
 
     def _add_shard(self, draft: _Draft, shard: int, leader: BackupLogResponse) -> None:
@@ -315,7 +323,7 @@ class Writer:
                     raise error
         except DamagedObjectError as error:
             raise NotReusableError(error.finding) from error
-        return previous if leader.clock_ms - previous.full_ms < FULL_INTERVAL_MS else None
+        return previous if abs(leader.clock_ms - previous.full_ms) < FULL_INTERVAL_MS else None
 
     def _commit(self, point: Point) -> None:
         if not self._catalog.create_point(point):
@@ -338,7 +346,8 @@ class Writer:
     def follow(self, until_s: float) -> bool:
         """Write log points after the newest point until `until_s`.
 
-        Return False at once if a log has a gap, or if there is a new shard. Raises `BackupError` or `StoppedError`.
+        Return False at once if a log has a gap, a shard is new, or the clocks were set back. Raises `BackupError` or
+        `StoppedError`.
         """
         feed, point = self._feed, self._read_newest()
         if point is None or point.number != self._number or point.number == self._gap_after:
@@ -352,6 +361,10 @@ class Writer:
                 point = self._next_point(point, min(until_s, feed.monotonic() + LOG_POINT_S))
             except (LogGapError, NewShardError) as error:
                 self._gap_after, self._gap_cause = self._number or 0, str(error)
+                return False
+            clocks_ms = [self._reader(shard).clock_ms for shard in point.shard_numbers]
+            if all(clocks_ms) and point.at_ms > max(clocks_ms) + SET_BACK_MS:
+                self._gap_after, self._gap_cause = point.number, "the clocks were set back"
                 return False
             if feed.monotonic() - recorded_s >= RECORD_S:
                 recorded_s = feed.monotonic()

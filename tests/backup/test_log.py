@@ -51,6 +51,24 @@ def test_point_in_time_restore_to_just_before_a_purge(single, tmp_path):
     assert restored_bodies(tmp_path, catalog, purged) == []
 
 
+@pytest.mark.parametrize("back_ms", [120_000, 3 * 86_400_000])
+def test_point_in_time_restore_works_before_and_after_the_clocks_were_set_back(single, tmp_path, back_ms):
+    sent, process = single.produce("q", 2), single.writer(FOLLOW)
+    first = process.snapshot()
+    single.wrong_ms["a"] -= back_ms
+    single.run(0.5)
+    sent += single.produce("q", 1)
+    assert not follow(single, process)
+    assert process.snapshot().at_ms < first.at_ms
+    sent += single.produce("q", 2)
+    assert follow(single, process)
+    single.do(PurgeQueue("q"))
+    assert follow(single, process)
+    catalog, purged = single.catalog, newest(single)
+    assert restored_bodies(tmp_path, catalog, catalog.point_at(catalog.numbers(), purged.at_ms - 1)) == sent
+    assert catalog.point_at(catalog.numbers()[:1], first.at_ms) == first
+
+
 @pytest.mark.parametrize(
     "is_raised",
     [pytest.param(False, marks=pytest.mark.extended), True],
