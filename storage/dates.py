@@ -10,6 +10,7 @@ A field that holds cluster time has the type `Instant`, and `Calendar.convert` t
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Callable
 from functools import cache
 from operator import itemgetter
 from typing import Any, TypeVar, get_args, get_type_hints
@@ -18,7 +19,7 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
-from trimaran.storage.instants import Instant
+from trimaran.storage.instants import Instant, Since
 from trimaran.storage.limits import CALENDAR_STEPS_MAX
 
 _T = TypeVar("_T")
@@ -47,6 +48,10 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
             return instant_ms
         return max(1, instant_ms + steps[bisect_right(steps, instant_ms, key=_START) - 1][1])
 
+    def date_by_age(self, since_ms: int) -> int:
+        """Return the calendar time of a `Since`."""
+        return max(1, since_ms + self.offset_ms) if since_ms > 0 else since_ms
+
     def instant_of(self, date_ms: int) -> int:
         """Return the cluster time at which the calendar, as it runs now, shows `date_ms`."""
         return date_ms - self.offset_ms
@@ -57,7 +62,7 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
         if isinstance(found, msgspec.Struct):
             instants, nested = _fields_of(type(found))
             if self.steps and (instants or nested):
-                changes: dict[str, Any] = {name: self.date_of(getattr(found, name)) for name in instants}
+                changes: dict[str, Any] = {name: date(self, getattr(found, name)) for name, date in instants}
                 for name in nested:
                     changes[name] = self.convert(getattr(found, name))
                 found = msgspec.structs.replace(found, **changes)
@@ -69,12 +74,16 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
         return converted
 
 
+_Conversion = Callable[[Calendar, int], int]
+
+
 @cache
-def _fields_of(kind: type[msgspec.Struct]) -> tuple[list[str], list[str]]:
-    """Return the names of the fields that are instants, and of those that contain some."""
-    hints = get_type_hints(kind, include_extras=True)
-    names = kind.__struct_fields__
-    return [name for name in names if hints[name] == Instant], [name for name in names if _has_instants(hints[name])]
+def _fields_of(kind: type[msgspec.Struct]) -> tuple[list[tuple[str, _Conversion]], list[str]]:
+    """Return the fields that are instants, each with its conversion, and the names of those that contain some."""
+    hints, names = get_type_hints(kind, include_extras=True), kind.__struct_fields__
+    conversions: list[tuple[Any, _Conversion]] = [(Instant, Calendar.date_of), (Since, Calendar.date_by_age)]
+    instants = [(name, date) for name in names for hint, date in conversions if hints[name] == hint]
+    return instants, [name for name in names if _has_instants(hints[name])]
 
 
 def _has_instants(hint: Any) -> bool:

@@ -238,6 +238,7 @@ class Engine:
         now_s = self._monotonic()
         self._timeouts.allowance.expire(now_s)
         leader.allowance.expire(now_s)
+        self.syncs.expire(now_s)
         if core.is_leader:
             self._snapshot_receiver.stop()
         else:

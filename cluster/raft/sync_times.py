@@ -12,6 +12,8 @@ SLOW_S = 0.05
 """A commit that takes this long is slow. Even network volumes need only a few milliseconds."""
 SLOW_COMMITS, SLOW_FOR_S = 8, 3.0
 """A disk is slow once this many consecutive commits of entries, over this long, were all slow."""
+SLOW_MEMORY_S = 60.0
+"""For how long a disk stays slow without any further commit."""
 SLOWER_FACTOR = 4
 """How many times faster than a slow leader's the commits of a follower must be for a handover."""
 HANDOVER_BACKOFF_S = 30.0
@@ -54,10 +56,11 @@ class SyncTimes:
         self.slow_s = 0.0
         """While the disk is slow: the duration of the fastest of its slow commits. Otherwise 0."""
         self._slow_commits, self._slow_since_s, self._fastest_s = 0, inf, inf
+        self._last_s = -inf
 
     def observe(self, commit_s: float, now_s: float, *, has_entries: bool) -> None:
         """Record a commit that had entries, or was slow."""
-        self.last_us = int(commit_s * 1e6) + 1
+        self.last_us, self._last_s = int(commit_s * 1e6) + 1, now_s
         if commit_s < SLOW_S:
             self.slow_s, self._slow_commits = 0.0, 0
         elif has_entries:
@@ -66,3 +69,8 @@ class SyncTimes:
             self._slow_commits, self._fastest_s = self._slow_commits + 1, min(self._fastest_s, commit_s)
             if self._slow_commits >= SLOW_COMMITS and now_s - self._slow_since_s >= SLOW_FOR_S:
                 self.slow_s = self._fastest_s
+
+    def expire(self, now_s: float) -> None:
+        """Forget slow commits that are too old to say anything about the disk."""
+        if now_s - self._last_s > SLOW_MEMORY_S:
+            self.slow_s, self._slow_commits = 0.0, 0

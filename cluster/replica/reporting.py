@@ -31,7 +31,7 @@ def shard_metrics(
         room_bytes=store.available_bytes(),
         queues=queue_count(store),
         given_up=dead_lettered_count(store),
-        clock_ms=read_calendar(store).date_of(clock_ms(store)),
+        clock_ms=read_calendar(store).date_by_age(clock_ms(store)),
         taking_trouble=engine.snapshot_error is not None,
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.instants import Instant
+from trimaran.storage.instants import Instant, Since
 from trimaran.storage.levels import (
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
@@ -190,7 +190,7 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
     """When its settings last changed; 0 if never."""
     active: str = ""
     """The active consumer of a single-active queue."""
-    oldest_ms: Instant = 0
+    oldest_ms: Since = 0
     """When the longest-waiting ready message became ready; 0 if there is none, or if this was not requested."""
     filter_indexes: list[FilterIndexInfo] = []
     """The consumer filters in use. Only `GetQueue` fills this in."""

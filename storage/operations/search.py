@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.instants import Instant
+from trimaran.storage.instants import Instant, Since
 from trimaran.storage.levels import (
     BROWSE_BY_STATE_LEVEL,
     LEVEL_MIN,
@@ -175,7 +175,7 @@ class Holder(msgspec.Struct, array_like=True):
     consumer: str
     leased: int
     message_id: int
-    since_ms: Instant
+    since_ms: Since
     until_ms: Instant
 
 
@@ -254,7 +254,7 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
     """As in `MessageInfo`."""
     failures: int
     """The number of deliveries that ended without an ack."""
-    since_ms: Instant
+    since_ms: Since
     """For a failing message, its first delivery. For a blocked group, the time since which later messages wait."""
     due_ms: Instant
     """The end of its lease or delay; 0 if it is ready."""

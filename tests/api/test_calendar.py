@@ -63,6 +63,9 @@ async def test_clock_step_refuses_nothing_and_timestamps_follow_it(node, monkeyp
         await node.client.advance_time(passing_s, [])
     assert await timestamp_of_send(node) - before_s - STABLE_S == pytest.approx(days * 86_400, abs=60)
     assert (await ask(node, "GET", "/v1/queues/q/messages"))["messages"][: len(listed)] == listed
+    oldest = (await ask(node, "GET", "/v1/queues/q"))["oldest"]
+    age_s = await timestamp_of_send(node) - datetime.fromisoformat(oldest).timestamp()
+    assert age_s == pytest.approx(STABLE_S, abs=60), "a step is no part of an age"
     assert "clock-mismatch" not in await problem_codes(node)
 
 

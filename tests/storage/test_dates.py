@@ -7,7 +7,7 @@ import pytest
 
 from trimaran.storage import dates
 from trimaran.storage.dates import Calendar
-from trimaran.storage.instants import Instant
+from trimaran.storage.instants import Instant, Since
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import Delivery, Received
 from trimaran.storage.operations.send import Sent
@@ -38,7 +38,7 @@ def test_every_time_in_an_outcome_is_an_instant_a_date_or_a_duration():
         f"{kind.__name__}.{name}"
         for kind in set(structs_in(Outcome))
         for name, hint in typing.get_type_hints(kind, include_extras=True).items()
-        if name.endswith("_ms") and hint != Instant and name not in DURATIONS
+        if name.endswith("_ms") and hint not in (Instant, Since) and name not in DURATIONS
     }
     assert unconverted == DATES, "give a field that holds cluster time the type Instant"
 

@@ -302,7 +302,7 @@ def test_schedule_follows_the_calendar(step_ms):
 
 
 @pytest.mark.parametrize(("every_ms", "back_ms"), [(1000, 30_000), (DAY_MS, 50 * MINUTE_MS)])
-def test_schedule_repeats_no_run_after_a_small_step_back_and_never_its_last(every_ms, back_ms):
+def test_schedule_repeats_no_run_after_a_small_step_back_nor_a_daily_one(every_ms, back_ms):
     cluster = started("a")
     cluster.do(PutSchedule("s", Plan("q", b"", every_ms=every_ms)))
     cluster.run(0.2)

@@ -9,7 +9,14 @@ from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.client.slow_disks import find_slow_disks
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.messages import PreVote, PreVoteResponse, RequestVote, TimeoutNow, Vote
-from trimaran.cluster.raft.sync_times import HANDOVER_BACKOFF_S, MEMORY_S, SLOW_COMMITS, SLOW_S, SyncTimes
+from trimaran.cluster.raft.sync_times import (
+    HANDOVER_BACKOFF_S,
+    MEMORY_S,
+    SLOW_COMMITS,
+    SLOW_MEMORY_S,
+    SLOW_S,
+    SyncTimes,
+)
 
 
 def candidate(members="abc"):
@@ -145,6 +152,16 @@ def test_disk_is_slow_only_after_many_slow_commits_over_some_time(commits_s, slo
         now_s += commit_s
         syncs.observe(commit_s, now_s, has_entries=True)
     assert syncs.slow_s == slow_s
+
+
+def test_slow_disk_is_forgotten_on_an_idle_shard():
+    node = EngineHarness()
+    node.lead()
+    targets_of_slow_leader(node, 4.0, b=0, c=0)
+    assert node.engine.syncs.slow_s
+    node.wait(SLOW_MEMORY_S + 1)
+    node.tick()
+    assert not node.engine.syncs.slow_s
 
 
 def test_slow_disk_is_one_problem_for_each_node():
