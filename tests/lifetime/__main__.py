@@ -19,7 +19,11 @@ from tests.chaos.run import VERDICT, print_progress
 from tests.chaos.tools import in_sandbox, obstacle
 from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import Plan, Verdict
+from tests.lifetime.safeguards import SAFEGUARDS
 from tests.releases.checkout import RELEASES, missing_history
+
+CAMPAIGN_SEEDS = 16
+"""The number of seeds from which every safeguard must have been triggered."""
 
 
 def seeds(text: str) -> list[int]:
@@ -37,6 +41,11 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--first-release", choices=("", *RELEASES), help="the release to upgrade from; '' for none")
     parser.add_argument("--shards", action=argparse.BooleanOptionalAction, help="default: the seed decides")
     parser.add_argument(
+        "--large",
+        action=argparse.BooleanOptionalAction,
+        help="many queues, a long backlog, default thresholds, limited CPU and memory; default: seeds 10, 30, …",
+    )
+    parser.add_argument(
         "--no-empty-bodies", action="store_true", help="look past the first fault of release 0.2.0, which they cause"
     )
     parser.add_argument("--jobs", type=int, default=1, help="the number of runs at a time; each can use a core")
@@ -47,8 +56,9 @@ def parse() -> argparse.Namespace:
 def plan_of(seed: int, arguments: argparse.Namespace) -> Plan:
     plan = Plan.draw(seed, arguments.length, arguments.release, arguments.first_release)
     shards = plan.shards if arguments.shards is None else arguments.shards
+    large = plan.large if arguments.large is None else arguments.large
     chosen = {"procedures": tuple(arguments.procedures), "empty_bodies": not arguments.no_empty_bodies}
-    return msgspec.structs.replace(plan, shards=shards, **chosen)
+    return msgspec.structs.replace(plan, shards=shards, large=large, **chosen)
 
 
 def one(plan: Plan, results: Path | None) -> Verdict:
@@ -76,8 +86,19 @@ def summary(verdicts: list[Verdict]) -> str:
     counts = Counter[str]()
     for each in verdicts:
         counts.update({"seconds": round(each.seconds), "days": each.days, "procedures": len(each.procedures)})
-        counts.update({"messages": each.messages, "MiB of bodies": each.body_bytes >> 20} | each.counts)
+        counts.update(
+            {"messages": each.messages, "MiB of bodies": each.body_bytes >> 20} | each.counts | each.safeguards
+        )
     return ", ".join(f"{count:,} {name}" for name, count in counts.items())
+
+
+def untriggered(verdicts: list[Verdict]) -> list[str]:
+    """Return the safeguards that a campaign has not tested. Chosen procedures and releases make no campaign."""
+    drawn = [each for each in verdicts if not each.plan.procedures and not each.plan.release]
+    never = [
+        name for name in dict.fromkeys(SAFEGUARDS.values()) if not any(each.safeguards.get(name) for each in drawn)
+    ]
+    return never if len(drawn) >= CAMPAIGN_SEEDS else []
 
 
 def main() -> int:
@@ -90,16 +111,18 @@ def main() -> int:
     performed = Counter(name for each in verdicts for name in each.procedures)
     requests = sum((Counter(each.requests) for each in verdicts), Counter())
     failed = [str(each.plan.seed) for each in verdicts if each.violation]
+    never = untriggered(verdicts)
     lines = [
         summary(verdicts),
         f"requests: {', '.join(f'{count:,} {name}' for name, count in requests.most_common())}",
         f"procedures: {', '.join(f'{count} {name}' for name, count in performed.most_common())}",
         f"not drawn: {', '.join(name for name in PROCEDURES if name not in performed) or 'none'}",
         *([f"failed seeds: {','.join(failed)}"] if failed else []),
+        *([f"FAILED: the campaign had no {', '.join(never)}"] if never else []),
         f"lifetime: {len(verdicts) - len(failed)} passed, {len(failed)} failed",
     ]
     sys.stdout.writelines(f"{line}\n" for line in lines)
-    return 1 if failed else 0
+    return 1 if failed or never else 0
 
 
 if __name__ == "__main__":

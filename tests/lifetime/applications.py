@@ -8,10 +8,10 @@ from typing import Any
 
 from tests.lifetime.aws import ACCOUNT, REGION, Aws, ExpiredReceipt, decode_content, encode_attributes
 from tests.lifetime.client import Client, encode
+from tests.lifetime.clocks import DAY_S
 from tests.lifetime.contents import KIB, TAG, Content, aws_content
 from tests.lifetime.model import Observed, WorkflowModel
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S, Queue
-from tests.lifetime.site import DAY_S
 from tests.lifetime.violation import POLL_S, Violation, until_none
 from tests.outbox.shop import Shop
 from trimaran import Full, Unavailable
@@ -168,7 +168,7 @@ class Dying(Application):
         self.returned += sum(queue.now_s() < self._abandoned.pop(each, 0.0) - HOUR_S for each in received)
         await queue.ack(received)
         await queue.send([{} for _ in self.batch()])
-        if self.client.site.has_newest_features:
+        if self.client.site.has_level_9:
             await self._take_and_die(queue)
 
     async def _take_and_die(self, queue: Queue) -> None:
@@ -237,7 +237,7 @@ class Orchestrating(Application):
     async def step(self) -> None:
         if self.queues[0].model.workflow is not None:
             await self._run_stage(self.queues[0].model.workflow)
-        elif self.client.site.has_newest_features:
+        elif self.client.site.has_level_9:
             await self._upload()
 
     async def finish(self) -> str:

@@ -9,11 +9,14 @@ from typing import Any
 
 from tests.chaos.fleet import forbidden_events
 from tests.lifetime.machine import COUNTS, MIB, Machine
+from tests.lifetime.safeguards import SAFEGUARDS
 from tests.lifetime.site import Site
 from tests.lifetime.violation import POLL_S, Violation, until_none
 
 REPLICA_BYTES_MAX = 40 * MIB
 """The disk use of a replica without messages: its preallocated files, and a log too small to be compacted."""
+LARGE_REPLICA_BYTES_MAX = 320 * MIB
+"""The same with the default size of log files."""
 DAMAGE_EVENT = "the store is damaged"
 COUNTED_EVENTS = {"scrub finished": "scrubs", "snapshot installed": "snapshots"}
 
@@ -48,6 +51,16 @@ async def doctor_reports(site: Site, machine: Machine, pattern: str, before_each
     await until_none(other_output, f"doctor on {machine.name} reports {pattern!r}")
 
 
+async def doctor_finds(site: Site, machine: Machine, code: str, about: Machine) -> None:
+    """Wait until one node's `doctor` has a problem with this code that names a node."""
+
+    async def other_problems() -> object:
+        found = await cluster_problems(site, machine) or []
+        return not any(each["code"] == code and each.get("node") == about.name for each in found) and (found or "none")
+
+    await until_none(other_problems, f"doctor on {machine.name} reports {code} for {about.name}")
+
+
 async def replicas_agree(site: Site) -> None:
     """Wait until all replicas of each shard have applied the same entries, and compare their states."""
 
@@ -71,7 +84,7 @@ async def disk_use_is_at_baseline(site: Site) -> None:
         found = {}
         for machine in site.members:
             replicas, used = 1 + sum(machine.name in nodes for nodes in placement.values()), _used(machine.disk.place)
-            if used > replicas * REPLICA_BYTES_MAX:
+            if used > replicas * (LARGE_REPLICA_BYTES_MAX if site.is_large else REPLICA_BYTES_MAX):
                 found[machine.name] = f"{used // MIB} MiB for {replicas} replicas"
         return found
 
@@ -90,12 +103,13 @@ def _used(folder: Path) -> int:
 
 
 class LogWatcher:
-    """Follows the nodes' processes and logs. It counts maintenance events, and fails on unexplained ones."""
+    """Follows the nodes' processes and logs. It counts maintenance and safeguards, and fails on unexplained events."""
 
     def __init__(self, site: Site) -> None:
         self._site = site
         self._offsets = Counter[Path]()
         self._counts = Counter(dict.fromkeys(COUNTED_EVENTS.values(), 0))
+        self.triggered = Counter(dict.fromkeys(SAFEGUARDS.values(), 0))
 
     async def run(self) -> None:
         while True:
@@ -108,11 +122,14 @@ class LogWatcher:
             for event in forbidden_events(text):
                 raise Violation(f"{machine.name} logged {event}")
             for line in text.splitlines():
-                event = json.loads(line).get("event") if line.startswith("{") and line.endswith("}") else None
+                fields = json.loads(line) if line.startswith("{") and line.endswith("}") else {}
+                event = fields.get("event")
                 if event == DAMAGE_EVENT and not machine.has_injected_damage:
                     raise Violation(f"{machine.name} reports damage, but none was injected: {line}")
                 if event in COUNTED_EVENTS:
                     self._counts[COUNTED_EVENTS[event]] += 1
+                if safeguard := SAFEGUARDS.get(event) or SAFEGUARDS.get(str(fields.get("cause"))):
+                    self.triggered[safeguard] += 1
             if machine.node is not None and machine.node.process.poll() is not None:
                 last_lines = machine.node.log.read_text(errors="replace")[-1500:]
                 raise Violation(f"{machine.name} exited with {machine.node.process.returncode}: {last_lines}")

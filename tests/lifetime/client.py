@@ -7,7 +7,7 @@ import random
 import time
 import uuid
 from collections import Counter
-from collections.abc import AsyncIterator, Container
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -103,7 +103,7 @@ class Client:
             if status not in (0, 503) and not (status == 507 and self.site.are_disks_full):
                 raise Violation(f"POST {path} on {machine.name} returned {status}: {response}")
             # At earlier levels, a delayed copy of a refused operation could still take effect.
-            return response.get("outcome", "not_done") if status and self.site.has_newest_features else "unknown"
+            return response.get("outcome", "not_done") if status and self.site.has_level_9 else "unknown"
 
         return await asyncio.gather(*map(attempt, contents)) if machine else ["not_done"] * len(contents)
 
@@ -155,6 +155,27 @@ class Client:
                 await stream.send(frames, "subscribe", queue, request)
                 await _await_delivery(frames)
             yield self._deliveries(frames)
+        finally:
+            await streams.close()
+
+    @asynccontextmanager
+    async def subscribed(self, queue: str, request: dict[str, Any]) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        """Subscribe on a new stream. Yield a function that unsubscribes, and returns whether it had lasted."""
+        streams, frames, machine = Streams(), asyncio.Queue[Any](), random.choice(self.site.members or [None])
+        subscription = 0
+
+        async def has_lasted() -> bool:
+            if not subscription or (await stream.call("unsubscribe", subscription))[0] != 200 or not frames.empty():
+                return False
+            # A node that shuts down ends its subscriptions without `unsubscribed`, and then takes no new stream.
+            return (await self.site.call(machine, "GET", "/readyz"))[0] == 200
+
+        try:
+            if machine and (stream := await streams.to(self.site.http, self.site.url(machine))):
+                number = await stream.send(frames, "subscribe", queue, request)
+                with suppress(TimeoutError):
+                    subscription = number if (await asyncio.wait_for(frames.get(), SUBSCRIPTION_S))[0] == "ok" else 0
+            yield has_lasted
         finally:
             await streams.close()
 

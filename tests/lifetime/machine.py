@@ -9,7 +9,9 @@ import json
 import os
 import shlex
 import signal
+import time
 import tomllib
+import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,9 +26,14 @@ from tests.releases.checkout import Checkout
 
 MIB = 1024 * 1024
 SITE, DISKS = Path("/run/site"), Path("/run/disks")
-CLOCK, BOOT, COUNTS, TOOLS, HOSTS = (SITE / name for name in ("clock", "boot", "counts", "bin", "hosts"))
+COUNTS, TOOLS, HOSTS = (SITE / name for name in ("counts", "bin", "hosts"))
+SWEEP = SITE / "sweep"
+"""While this file exists, a gateway that has found abandoned leases writes to it, and stalls."""
 CONFIG, DATA = "/etc/trimaran/trimaran.toml", "/var/lib/trimaran"
 DISK_BYTES = 1024 * MIB
+LARGE_DISK_BYTES, LARGE_MEMORY_BYTES = 2048 * MIB, 512 * MIB
+JUST_BOOTED_S = -86_400.0
+"""The uptime after a boot. It is negative, so that it stays short however slowly the nodes start."""
 COMMAND_TIMEOUT_S = 3 * TIMEOUT_S
 _TOOLS = {
     "sudo": 'shift 2; exec "$@"',
@@ -52,8 +59,6 @@ def prepare_sandbox() -> None:
         users.write("trimaran:x:0:0::/var/lib/trimaran:/usr/sbin/nologin\n")
     for name, script in _TOOLS.items():
         _write_script(TOOLS / name, script)
-    CLOCK.write_text("0")
-    BOOT.write_text("0")
 
 
 def _write_script(path: Path, script: str) -> None:
@@ -64,10 +69,32 @@ def _write_script(path: Path, script: str) -> None:
 class Computer:
     """A home directory and an installed release. The operator's workstation needs no more."""
 
-    def __init__(self, name: str, logs: Path) -> None:
-        self.name, self.logs, self.home = name, logs, SITE / name
+    def __init__(self, name: str, logs: Path, *, is_large: bool) -> None:
+        self.name, self.logs, self.home, self.is_large = name, logs, SITE / name, is_large
         self.prefix: tuple[str, ...] = ()
         (self.home / "bin").mkdir(parents=True)
+        self.boot()
+        self.delay_syncs(0)
+
+    def _set(self, name: str, value: object) -> None:
+        """Replace a file that the running processes read (`inside/sitecustomize.py`)."""
+        (self.home / "new").write_text(str(value))
+        (self.home / "new").replace(self.home / f".{name}")
+
+    def boot(self, uptime_s: float = JUST_BOOTED_S) -> None:
+        """Begin a new boot, with a clock that is not synchronized. No process may run."""
+        self._set("boot-id", uuid.uuid4())
+        self._set("booted", time.clock_gettime(time.CLOCK_BOOTTIME) - uptime_s)
+        self.set_synchronized(False)
+
+    def set_wall_clock(self, offset_s: int) -> None:
+        self._set("clock", offset_s)
+
+    def set_synchronized(self, is_synchronized: bool) -> None:
+        self._set("synchronized", is_synchronized)
+
+    def delay_syncs(self, delay_s: float) -> None:
+        self._set("sync-delay", delay_s)
 
     def install(self, release: Checkout, *, is_under_test: bool) -> None:
         """Make `trimaran` this release. Only the release under test has shortened intervals."""
@@ -77,8 +104,10 @@ class Computer:
             # The first folder's module runs those of the others, in order. The last one's finder has precedence.
             "PYTHONPATH": ":".join(filter(None, (str(CHAOS_INSIDE), release.environment["PYTHONPATH"], inside))),
             "PYTHONSAFEPATH": "1",
-            "TRIMARAN_CHAOS_CLOCK": str(CLOCK),
-            "TRIMARAN_LIFETIME_BOOT": str(BOOT),
+            "TRIMARAN_CHAOS_CLOCK": str(self.home / ".clock"),
+            "TRIMARAN_LIFETIME_MACHINE": str(self.home),
+            "TRIMARAN_LIFETIME_LARGE": "yes" if self.is_large else "",
+            "TRIMARAN_LIFETIME_SWEEP": str(SWEEP),
             "TRIMARAN_LIFETIME_COUNTS": str(COUNTS),
         }
         assignments = [f"{name}={value}" for name, value in variables.items()]
@@ -130,11 +159,12 @@ async def stop_service(service: Node) -> None:
 class Machine(Computer):
     """The machine of the node with the same name."""
 
-    def __init__(self, name: str, address: str, logs: Path) -> None:
-        super().__init__(name, logs)
+    def __init__(self, name: str, address: str, logs: Path, *, is_large: bool) -> None:
+        super().__init__(name, logs, is_large=is_large)
         self.etc = self.home / "etc"
         self.etc.mkdir()
-        self.disk = Disk(DISKS / name, DISK_BYTES)
+        self._disk_bytes = LARGE_DISK_BYTES if is_large else DISK_BYTES
+        self.disk = Disk(DISKS / name, self._disk_bytes)
         self.node: Node | None = None
         """The node's service while it is meant to run."""
         self.backup: Node | None = None
@@ -143,6 +173,10 @@ class Machine(Computer):
         mounts = f"mount --bind {self.etc} /etc/trimaran; mount --bind {self.disk.place} {DATA}; umount -l {DISKS}"
         self.prefix = ("nsenter", f"--net=/run/netns/{name}", "unshare", "--mount")
         self.prefix += ("sh", "-ec", f'{mounts}; exec "$@"', "sh")
+        if is_large:  # a control group would outlast the sandbox, so these limits are those of processes
+            cores = sorted(os.sched_getaffinity(0))
+            core = cores[int(name[1:]) % len(cores)]
+            self.prefix += ("taskset", "--cpu-list", str(core), "prlimit", f"--data={LARGE_MEMORY_BYTES}")
         run("ip", "netns", "add", name)
         run("ip", "link", "add", f"to-{name}", "type", "veth", "peer", "name", "eth0", "netns", name)
         run("ip", "link", "set", f"to-{name}", "master", "bridge0", "up")
@@ -204,13 +238,17 @@ class Machine(Computer):
         for service in filter(None, services):
             service.kill()
 
-    def cut_power(self) -> None:
-        """Kill everything and discard unsynced writes."""
+    def signal(self, number: int) -> None:
         for service in filter(None, (self.node, self.backup)):
-            service.signal(signal.SIGSTOP)
+            service.signal(number)
+
+    def cut_power(self) -> None:
+        """Kill everything, discard unsynced writes, and boot."""
+        self.signal(signal.SIGSTOP)
         self.disk.cut_power()
         self.kill()
         self.disk.power_on()
+        self.boot()
 
     @contextmanager
     def unplugged(self) -> Iterator[None]:
@@ -225,7 +263,7 @@ class Machine(Computer):
         self.kill()
         self.disk.destroy()
         self.disk.place.rmdir()
-        self.disk, self.has_injected_damage = Disk(self.disk.place, DISK_BYTES), False
+        self.disk, self.has_injected_damage = Disk(self.disk.place, self._disk_bytes), False
 
     def destroy(self) -> None:
         """Make the machine vanish without closing its connections."""

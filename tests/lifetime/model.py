@@ -1,6 +1,6 @@
 """The expected contents of a queue. One client uses each queue, one request at a time, so the model is exact.
 
-Times are those of the machines' wall clocks, which are always right. Each deadline is the earliest that the cluster may
+Times are real (`Clocks.now_s`), except for those of the calendar. Each deadline is the earliest that the cluster may
 use, because it is counted from before the request.
 """
 
@@ -12,6 +12,9 @@ from tests.lifetime.violation import Violation
 
 CLOCK_TOLERANCE_S = 2.0
 """How far cluster time may be from the wall clocks. It takes its start from clock readings that were in transit."""
+OCCURRENCE_INTERVAL_S = 1
+MISSED_S = 60
+"""How late an occurrence may be before it is left out."""
 
 
 @dataclass
@@ -21,6 +24,8 @@ class Message:
     due_s: float
     expires_s: float
     group: str = ""
+    at_s: float = 0.0
+    """The time of the calendar before which it must not be delivered."""
     leased_until_s: float = 0.0
     receipt: str = ""
     deliveries: int = 0
@@ -61,7 +66,38 @@ class TargetModel:
     secret: str
     is_paused: bool
     old_secret: str = ""
+    rotated_s: float = 0.0
     overlap_until_s: float = 0.0
+
+
+@dataclass
+class ScheduleModel:
+    """A schedule with an interval that does not catch up. Its queue was last empty at the real time `emptied_s`."""
+
+    emptied_s: float
+    steps_back: int
+    last_s: float = 0.0
+    may_fail_until_s: float = 0.0
+    """The time of the calendar until which the disks were full."""
+    unrepeated_s: set[float] = field(default_factory=set)
+    """The last occurrence before each step back, which may be left out when the calendar reaches it again."""
+
+    def occurred(self, time_s: float, calendar_max_s: float, steps_back: int) -> None:
+        """Check the next message. `steps_back` is the number of times that the wall clocks have stepped back."""
+        previous_s = time_s - OCCURRENCE_INTERVAL_S
+        if time_s > calendar_max_s + CLOCK_TOLERANCE_S:
+            raise Violation(f"schedule: early: an occurrence came {time_s - calendar_max_s:.0f} s before its time")
+        if time_s < self.last_s and steps_back > self.steps_back:
+            self.steps_back, self.may_fail_until_s = steps_back, 0.0
+            self.unrepeated_s.add(self.last_s)
+        elif time_s <= self.last_s:
+            raise Violation(f"schedule: doubled: the occurrence {time_s:.0f} came after {self.last_s:.0f}")
+        elif self.last_s:
+            previous_s -= OCCURRENCE_INTERVAL_S * (previous_s in self.unrepeated_s)
+            excused_until_s = max(calendar_max_s - MISSED_S, self.may_fail_until_s) + CLOCK_TOLERANCE_S
+            if previous_s > max(self.last_s, excused_until_s):
+                raise Violation(f"schedule: lost: the occurrence {time_s:.0f} came next after {self.last_s:.0f}")
+        self.last_s = time_s
 
 
 @dataclass
@@ -75,6 +111,7 @@ class QueueModel:
     """Messages whose ids are not known yet, because they come from a topic, from another queue or through SQS."""
     workflow: WorkflowModel | None = None
     target: TargetModel | None = None
+    schedule: ScheduleModel | None = None
 
     def _violation(self, text: str) -> Violation:
         return Violation(f"queue {self.name}: {text}")

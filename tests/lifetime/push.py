@@ -3,7 +3,8 @@
 import base64
 import json
 import random
-from datetime import datetime, timedelta
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -68,7 +69,7 @@ class WebhookReceiver(Receiver):
 
     async def step(self) -> None:
         (queue,), site = self.queues, self.client.site
-        if not site.has_newest_features:
+        if not site.has_level_9:
             return
         if queue.model.target is None or queue.model.target.seal_key != site.seal_key_number:
             await self._set_target(queue)
@@ -120,25 +121,27 @@ class WebhookReceiver(Receiver):
         """Rotate with and without an overlap in turn. An overlap also ends when days pass."""
         overlap_s = 0 if target.overlap_until_s > queue.now_s() else 12 * HOUR_S
         target.old_secret, target.secret = target.secret, self._new_secret()
-        target.overlap_until_s = queue.now_s() + overlap_s
+        target.rotated_s, target.overlap_until_s = queue.now_s(), queue.now_s() + overlap_s
         request = {"secret": target.secret, "overlap_ms": overlap_s * 1000}
         await self.client.request("POST", f"{queue.path}/push/rotate-secret", request)
 
     def _check_headers(self, post: Post, target: TargetModel) -> None:
         if post.headers.get(HEADER) != HEADER_VALUE or not self._verifies(post, target.secret):
             raise Violation(f"queue {self.name}: a request lacks the target's header or signature: {post.headers}")
-        overlaps = target.overlap_until_s > self.client.site.now_s()
-        if target.old_secret and self._verifies(post, target.old_secret) != overlaps:
+        clocks = self.client.site.clocks
+        overlaps = target.overlap_until_s > clocks.now_s()
+        is_predictable = clocks.settled_s <= target.rotated_s  # the overlap ends by the sending node's wall clock
+        if target.old_secret and is_predictable and self._verifies(post, target.old_secret) != overlaps:
             raise Violation(f"queue {self.name}: the previous secret {'no longer' if overlaps else 'still'} signs")
 
     def _verifies(self, post: Post, secret: str) -> bool:
         with patch("standardwebhooks.webhooks.datetime", wraps=datetime) as clock:
-            clock.now = lambda tz: datetime.now(tz) + timedelta(days=self.client.site.days)
-            try:
-                Webhook(secret).verify(post.body, post.headers, json_parse=False)
-            except WebhookVerificationError:
-                return False
-        return True
+            for offset_s in self.client.site.clocks.shown_offsets_s:
+                clock.now.return_value = datetime.now(UTC) + timedelta(seconds=offset_s)
+                with suppress(WebhookVerificationError):
+                    Webhook(secret).verify(post.body, post.headers, json_parse=False)
+                    return True
+        return False
 
 
 class SnsReceiver(Receiver):
@@ -155,7 +158,7 @@ class SnsReceiver(Receiver):
         """The tags of the notifications, or the type of the confirmation, that the endpoint has yet to accept."""
 
     async def step(self) -> None:
-        if not self.client.site.has_newest_features:
+        if not self.client.site.has_level_9:
             return
         if self._seal_key != self.client.site.seal_key_number:
             await self._subscribe()

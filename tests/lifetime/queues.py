@@ -1,12 +1,13 @@
 """A real queue together with its model. Every method makes requests, and checks the responses against the model."""
 
 import random
+from datetime import datetime
 from typing import Any
 
 from tests.lifetime.client import Client, decode, encode
+from tests.lifetime.clocks import DAY_S
 from tests.lifetime.contents import Content, native_content
 from tests.lifetime.model import Message, QueueModel
-from tests.lifetime.site import DAY_S
 
 HOUR_S = 3600
 UNCONFIRMED_LEASE_S = 10
@@ -17,7 +18,7 @@ KEPT_MAX = 25
 
 class Queue:
     def __init__(self, client: Client, rng: random.Random, name: str, retention_days: int, **settings: Any) -> None:
-        self.client, self.rng, self.name, self.now_s = client, rng, name, client.site.now_s
+        self.client, self.rng, self.name, self.now_s = client, rng, name, client.site.clocks.now_s
         self.path = f"/v1/queues/{name}"
         self.settings = settings | {"retention_ms": retention_days * DAY_S * 1000}
         self.model = QueueModel(name, retention_days * DAY_S, settings.get("fifo", False))
@@ -28,7 +29,8 @@ class Queue:
 
     def protocol(self) -> str:
         """Choose a protocol. Older releases have no streams."""
-        return self.rng.choice(("json", "msgpack", "stream") if self.client.site.is_upgraded else ("json", "msgpack"))
+        has_streams = self.client.site.is_upgraded or self.client.site.has_level_9
+        return self.rng.choice(("json", "msgpack", "stream") if has_streams else ("json", "msgpack"))
 
     def content(self) -> Content:
         return native_content(self.rng, may_be_empty=self.client.sends_empty_bodies)
@@ -39,7 +41,8 @@ class Queue:
         due_s = now_s + options.get("delay_ms", 0) / 1000
         lifetime_s = options["ttl_ms"] / 1000 if "ttl_ms" in options else self.model.retention_s
         self.sent, self.sent_bytes = self.sent + 1, self.sent_bytes + len(content.body)
-        return Message(content, now_s, due_s, due_s + lifetime_s, options.get("group", ""))
+        at_s = datetime.fromisoformat(options["at"]).timestamp() if "at" in options else 0.0
+        return Message(content, now_s, due_s, due_s + lifetime_s, options.get("group", ""), at_s)
 
     async def send(self, options: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Send a batch of random contents with these options, and return the responses."""
@@ -57,12 +60,13 @@ class Queue:
         if self.model.arriving:
             self.model.identify(await self.client.listing(self.name, self.model.last_id))
 
-    async def receive(self, *, may_subscribe: bool = True) -> list[int]:
-        """Lease some messages, and return their ids."""
-        began_s, protocol, count = self.now_s(), self.protocol(), self.rng.choice((1, 10, 30, 30))
+    async def receive(self, *, may_subscribe: bool = True, count: int = 0) -> list[int]:
+        """Lease some messages, or as many of `count` as are ready, and return their ids."""
+        is_exact = count > 0
+        began_s, protocol, count = self.now_s(), self.protocol(), count or self.rng.choice((1, 10, 30, 30))
         lease_s = UNCONFIRMED_LEASE_S if protocol == "stream" and may_subscribe else HOUR_S
         request = {"lease_ms": lease_s * 1000, "consumer": "lifetime"}
-        if self.client.site.has_newest_features and self.rng.random() < 0.3:
+        if self.client.site.has_level_9 and self.rng.random() < 0.3 and not is_exact:
             request |= {"one_per_group": True} if self.model.is_fifo else {}
             request |= {} if lease_s == UNCONFIRMED_LEASE_S else {"bytes_max": self.rng.choice((1, 100_000))}
         if lease_s == UNCONFIRMED_LEASE_S:
@@ -134,7 +138,7 @@ class Queue:
         """End the leases and delays, and receive and ack. Return a description of the remaining messages, if any."""
         await self.nack([each for each, message in self.model.messages.items() if message.receipt])
         for each, message in list(self.model.messages.items()):
-            if message.due_s > self.now_s():
+            if message.due_s + self.client.site.clocks.uncounted_s(message.sent_s) > self.now_s():
                 await self.client.request("PATCH", f"{self.path}/messages/{each}", {"delay_ms": 0}, allowed=(409,))
                 message.due_s = 0.0
         while received := await self.receive(may_subscribe=False):

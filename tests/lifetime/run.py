@@ -13,8 +13,10 @@ import msgspec
 from tests.chaos.run import VERDICT, print_progress
 from tests.lifetime import markers
 from tests.lifetime.applications import Dying
+from tests.lifetime.backlog import Backlog
 from tests.lifetime.checks import LogWatcher, disk_use_is_at_baseline, doctor_is_silent, replicas_agree
 from tests.lifetime.client import Client
+from tests.lifetime.machine import MIB
 from tests.lifetime.procedures import PROCEDURES, Life
 from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
 from tests.lifetime.procedures.deploy import deploy
@@ -26,6 +28,20 @@ from tests.lifetime.violation import Violation, until_none
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
 
 FIRST_SHARDED_LEVEL = 8
+OPENINGS = (
+    "step_clocks_back",
+    "pause_machines",
+    "come_back_during_sweep",
+    "start_with_one_wrong_clock",
+    "cut_log_short",
+    "slow_down_leader",
+    "start_with_unconfirmed_clocks",
+    "step_clocks_forward",
+    "lose_leader_with_slow_disks",
+)
+"""The seeds take turns to begin with these, so that chance does not decide whether a campaign tests each safeguard."""
+LOW_SPACE_BYTES = 120 * MIB
+"""Free space at which a log below 1 GiB is compacted with the default thresholds."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -41,19 +57,22 @@ class Plan(msgspec.Struct, frozen=True):
     """The procedures to run, in place of `length` random ones."""
     release: str = ""
     empty_bodies: bool = True
+    large: bool = False
 
     @classmethod
     def draw(cls, seed: int, length: int, release: str = "", first: str | None = None) -> "Plan":
         """Draw the plan of a seed. `first` overrides the release on which the cluster starts."""
         rng, names = random.Random(f"plan/{seed}"), list(RELEASES)
         earlier = names[: names.index(release)] if release else names
-        drawn = rng.choice(earlier) if earlier and rng.random() < 0.5 else ""
+        drawn = ""
+        if earlier and rng.random() < 0.5:  # always of three, so that a new release changes few plans
+            later = earlier[1:] or earlier
+            drawn = rng.choice((earlier[0], later[seed % len(later)], earlier[-1]))
         first = drawn if first is None else first
         predates_https = bool(first) and not RELEASES[first].rolling_upgrade
         https = rng.random() < 0.5 and not predates_https
-        return cls(
-            seed, first, https, https or predates_https or rng.random() < 0.3, rng.random() < 0.6, length, (), release
-        )
+        ca = https or predates_https or rng.random() < 0.3
+        return cls(seed, first, https, ca, rng.random() < 0.6, length, release=release, large=seed % 20 == 10)
 
     @property
     def is_encrypted(self) -> bool:
@@ -63,6 +82,7 @@ class Plan(msgspec.Struct, frozen=True):
     def describe(self) -> str:
         tls = "HTTPS" if self.https else "HTTP, a CA" if self.ca else "HTTP, no CA"
         storage = "encrypted" if self.is_encrypted else "not encrypted"
+        storage += ", large" if self.large else ""
         return f"from {self.first_release or 'new'}, {tls}, {'with' if self.shards else 'no'} shards, {storage}"
 
 
@@ -72,6 +92,8 @@ class Verdict(msgspec.Struct):
     """The procedures that were begun."""
     counts: dict[str, int] = {}
     """The maintenance events."""
+    safeguards: dict[str, int] = {}
+    """How often each was triggered."""
     requests: dict[str, int] = {}
     messages: int = 0
     body_bytes: int = 0
@@ -85,9 +107,12 @@ class Run:
         self._plan, self._began_s, self.verdict = plan, time.monotonic(), Verdict(plan)
         release = checkout(plan.release) if plan.release else WORKING_TREE
         self._rng = random.Random(f"order/{plan.seed}")
-        site = Site(directory, random.Random(f"site/{plan.seed}"), release, self._report, https=plan.https, ca=plan.ca)
+        rng = random.Random(f"site/{plan.seed}")
+        site = Site(directory, rng, release, self._report, https=plan.https, ca=plan.ca, large=plan.large)
         traffic = Traffic(Client(site, sends_empty_bodies=plan.empty_bodies), str(plan.seed))
-        self._life, self._watcher = Life(site, traffic), LogWatcher(site)
+        self._watcher = LogWatcher(site)
+        self._life = Life(site, traffic, self._watcher)
+        self._backlog = Backlog(traffic.client) if plan.large else None
 
     def _report(self, text: str) -> None:
         print_progress(f"  seed {self._plan.seed}, {time.monotonic() - self._began_s:3.0f} s: {text}")
@@ -101,7 +126,8 @@ class Run:
             task.cancel()
         await asyncio.wait(tasks)
         verdict.counts = self._watcher.counts() | {"pruned backup points": pruned_points()}
-        if site.has_newest_features:
+        verdict.safeguards = dict(self._watcher.triggered)
+        if site.has_level_9:
             dying = [each for each in traffic.applications if isinstance(each, Dying)]
             verdict.counts["returned leases"] = sum(each.returned for each in dying)
         if (error := ended.exception()) is not None:
@@ -113,7 +139,7 @@ class Run:
             await self._save_diagnostics()
         elif never := [name for name, count in verdict.counts.items() if not count]:
             verdict.violation = f"the run had no {', '.join(never)}"
-        verdict.requests, verdict.days = dict(traffic.client.requests), site.days
+        verdict.requests, verdict.days = dict(traffic.client.requests), site.clocks.days
         verdict.messages = sum(queue.sent for queue in traffic.queues)
         verdict.body_bytes = sum(queue.sent_bytes for queue in traffic.queues)
         verdict.seconds = time.monotonic() - self._began_s
@@ -125,6 +151,8 @@ class Run:
         first = RELEASES.get(plan.first_release)
         site.is_encrypted = plan.is_encrypted and first is None
         await deploy(site, first and checkout(first.name), knows_plain_http=not first or first.rolling_upgrade)
+        if self._backlog:
+            await self._backlog.create()
         await life.traffic.create()
         await life.traffic.progress(steps=4)
         if first is not None:
@@ -137,11 +165,16 @@ class Run:
         await keep_backups_running(site)
         if plan.shards and not life.has_shards:
             await self._perform(PROCEDURES["enable_shards"].run)
-        for name in plan.procedures or [""] * plan.length:
+        opening = "" if plan.release else OPENINGS[plan.seed % len(OPENINGS)]
+        for name in plan.procedures or [opening, *[""] * plan.length][: plan.length]:
             await self._perform(PROCEDURES[name or self._choose()].run)
+        if self._backlog:
+            await self._backlog.thin_out()
         await self._wait_for_maintenance()
         self._report("draining")
         await markers.remove(life.traffic.client)
+        if self._backlog:
+            await self._backlog.delete()
         await life.traffic.drain()
         await site.run("trimaran scrub")
         await replicas_agree(site)
@@ -155,13 +188,17 @@ class Run:
 
     async def _wait_for_maintenance(self) -> None:
         """Prolong a short life until it has had a compaction and a snapshot. Only a trimmed log needs a snapshot."""
+        disk = self._life.site.members[0].disk
 
         async def has_no_compaction() -> bool:
             if is_missing := not self._watcher.counts()["compactions"]:
+                if self._plan.large:
+                    disk.fill(leave_bytes=LOW_SPACE_BYTES)
                 await self._life.traffic.progress()
             return is_missing
 
         await until_none(has_no_compaction, "a log is compacted")
+        disk.empty()
         if not self._watcher.counts()["snapshots"]:
             await self._perform(PROCEDURES["replace_disks"].run)
 
@@ -170,24 +207,31 @@ class Run:
         weights = {
             name: each.weight / (1 + 3 * self.verdict.procedures.count(name))
             for name, each in PROCEDURES.items()
-            if each.applies(self._life)
+            if each.applies(self._life) and not (self._plan.release and name in OPENINGS)  # releases have their faults
         }
         return self._rng.choices(list(weights), list(weights.values()))[0]
 
     async def _perform(self, procedure) -> None:
         """Run a procedure. Afterwards all queues must be served and match their models, and `doctor` be silent."""
-        life = self._life
-        self.verdict.procedures.append(procedure.__name__)
-        self._report(procedure.__name__)
+        life, name = self._life, procedure.__name__
+        self.verdict.procedures.append(name)
+        self._report(name)
+        before = self._watcher.triggered.copy()
         await procedure(life)
         await life.traffic.progress()
+        await life.settle_clocks()
         if life.site.is_upgraded:
             await keep_backups_running(life.site)
             await doctor_is_silent(life.site)
-        if life.site.is_encrypted or (life.site.has_newest_features and len(self.verdict.procedures) <= 2):
+        if life.site.is_encrypted or (life.site.has_level_9 and len(self.verdict.procedures) <= 2):
             await markers.check(life.traffic.client)
         async with life.traffic.paused():
-            pass
+            if self._backlog:
+                await self._backlog.audit()
+        self._watcher.check()
+        safeguard = PROCEDURES[name].triggers if name in PROCEDURES else ""
+        if safeguard and self._watcher.triggered[safeguard] == before[safeguard]:
+            raise Violation(f"{name} caused no {safeguard}")
 
     async def _save_diagnostics(self) -> None:
         site = self._life.site

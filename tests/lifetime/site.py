@@ -6,42 +6,57 @@ import random
 import re
 import ssl
 import time
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 
 from tests.chaos.network import HUB, Network
-from tests.lifetime.machine import BOOT, CLOCK, Computer, Machine, prepare_sandbox
+from tests.lifetime.clocks import Clocks
+from tests.lifetime.machine import JUST_BOOTED_S, Computer, Machine, prepare_sandbox
 from tests.lifetime.manual import substitute
 from tests.lifetime.violation import Violation, until_none
-from tests.releases.checkout import WORKING_TREE, Checkout
+from tests.releases.checkout import RELEASES, WORKING_TREE, Checkout
+from trimaran.storage.levels import LEVEL_MAX, PUSH_LEVEL
 
-DAY_S = 86_400
-DAYS_MAX = 300
-"""The most days that can pass. OpenSSL reads the real clock, so certificates cannot be issued for a later year."""
+UNCONFIRMED_DAYS_MAX = 3
+"""The longest downtime that the cluster counts without evidence that the wall clocks are right."""
 REQUEST_TIMEOUT_S = 20.0
+
+
+def level_of(release: Checkout) -> int:
+    return LEVEL_MAX if release is WORKING_TREE else RELEASES[release.name].level or 0
 
 
 class Site:
     """`release` is the release under test. `report` prints a line of progress."""
 
     def __init__(
-        self, logs: Path, rng: random.Random, release: Checkout, report: Callable[[str], None], *, https: bool, ca: bool
+        self,
+        logs: Path,
+        rng: random.Random,
+        release: Checkout,
+        report: Callable[[str], None],
+        *,
+        https: bool,
+        ca: bool,
+        large: bool,
     ) -> None:
         self.logs, self.rng, self.release, self.report = logs, rng, release, report
-        self.has_https, self.has_ca = https, ca
+        self.has_https, self.has_ca, self.is_large = https, ca, large
         prepare_sandbox()
         Network().build()
-        self.workstation = Computer("workstation", logs)
+        self.workstation = Computer("workstation", logs, is_large=large)
         self.workstation.install(release, is_under_test=True)
         self.members: list[Machine] = []
         """The nodes that the clients use and that `peers` lists."""
         self.machines: list[Machine] = []
         self.key = ""
         self.ca = self.workstation.home / "client-ca.crt"
-        self.days = 0
+        self.clocks = Clocks()
+        self.set_wall_clocks()
+        self.level = 0
         self.seal_key_number = 1
         """Rises when the seal key is replaced. Applications then give their push endpoints again."""
         self.is_upgraded = False
@@ -62,7 +77,8 @@ class Site:
         self._named += 1
         if not address and self._free_addresses and self.rng.random() < 0.7:
             address = self._free_addresses.pop()
-        machine = Machine(f"n{self._named}", address or self.new_address(), self.logs)
+        machine = Machine(f"n{self._named}", address or self.new_address(), self.logs, is_large=self.is_large)
+        machine.set_wall_clock(self.clocks.offset_s)
         machine.install(self.release, is_under_test=True)
         self.machines.append(machine)
         return machine
@@ -75,8 +91,12 @@ class Site:
             machine.destroy()
 
     @property
-    def has_newest_features(self) -> bool:
-        return self.is_upgraded and self.release is WORKING_TREE
+    def has_level_9(self) -> bool:
+        """Whether the cluster has the features of release 0.3.0, such as push and workflows."""
+        return self.level >= PUSH_LEVEL
+
+    def note_upgrade(self) -> None:
+        self.is_upgraded, self.level = True, level_of(self.release)
 
     def release_addresses(self, *machines: Machine) -> None:
         """Let new machines have the addresses of destroyed ones, which the cluster no longer lists as members."""
@@ -115,18 +135,26 @@ class Site:
 
     # --- time ---------------------------------------------------------------------------------------------------------
 
-    def now_s(self) -> float:
-        """Return the time that all wall clocks show."""
-        return time.time() + self.days * DAY_S
+    def set_wall_clocks(self, errors_s: Mapping[Machine, int] = {}) -> None:
+        """Give all wall clocks the site's time, except for these errors."""
+        for computer in (self.workstation, *self.machines):
+            computer.set_wall_clock(offset_s := self.clocks.offset_s + errors_s.get(computer, 0))
+            self.clocks.shown_offsets_s.add(offset_s)
 
-    def pass_days(self, days: int) -> None:
-        """Advance all wall clocks, and boot the machines. No process may run, because monotonic clocks stay."""
+    def pass_days(self, days: int, *, is_confirmed: bool, may_be_uncounted: bool = False) -> None:
+        """Advance all wall clocks, and boot the machines. No process may run, because monotonic clocks stay.
+
+        `is_confirmed`: whether the clocks are synchronized, or the machines have been up for long, when nodes start.
+        """
         assert not any(machine.node or machine.backup for machine in self.machines)
-        days = min(days, DAYS_MAX - self.days)
-        self.days += days
-        CLOCK.write_text(str(self.days * DAY_S))
-        BOOT.write_text(str(time.clock_gettime(time.CLOCK_BOOTTIME)))
-        self.report(f"  {days} days pass")
+        is_counted = (is_confirmed or days <= UNCONFIRMED_DAYS_MAX) and not may_be_uncounted
+        days = self.clocks.pass_days(days, is_counted=is_counted)
+        self.set_wall_clocks()
+        is_synchronized = self.rng.random() < 0.5
+        for machine in self.machines:
+            machine.boot(3600 if is_confirmed and not is_synchronized else JUST_BOOTED_S)
+            machine.set_synchronized(is_confirmed and is_synchronized)
+        self.report(f"  {days} days pass{'' if is_confirmed else ', and the clocks are not confirmed'}")
 
     # --- HTTP ---------------------------------------------------------------------------------------------------------
 

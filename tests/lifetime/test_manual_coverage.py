@@ -14,6 +14,7 @@ NOT_PERFORMED = {
     ("deploy.md", "1. Install"): "changes no cluster; tests/deploy/test_installs.py runs it",
     ("deploy.md", "Backups"): "needs systemd; the run starts the unit's command, and tests/deploy checks the unit",
     ("console.md", "Working on failed messages"): "needs a browser; tests/console/test_daily_work.py follows it",
+    ("recovery.md", "A log that has lost entries"): "needs a single node; tests/processes/test_lost_log_end.py has one",
     ("scaling.md", "Try it"): "starts a cluster of its own; tests/shards runs `trimaran local --shards`",
 }
 """The reason for each page, or heading of a page, whose instructions the run leaves out."""

@@ -1,11 +1,15 @@
 """The lifetime run's model reports each kind of violation, and accepts what the guarantees allow."""
 
+from contextlib import nullcontext
+from math import inf
 from types import SimpleNamespace
 
 import pytest
 
+from tests.lifetime.clocks import Clocks
 from tests.lifetime.contents import Content
-from tests.lifetime.model import Message, Observed, QueueModel
+from tests.lifetime.journal import Write, possible_contents
+from tests.lifetime.model import Message, Observed, QueueModel, ScheduleModel
 from tests.lifetime.push import Receiver
 from tests.lifetime.violation import Violation
 
@@ -96,6 +100,41 @@ def test_model_accepts_repeated_pushes_but_reports_a_lost_or_overtaken_one():
         push((1, 500), (2, 204), (3, 204))
     with pytest.raises(Violation, match="out of order: message 1"):
         push((1, 500), (2, 204), (1, 204), (3, 204))
+
+
+@pytest.mark.parametrize(
+    ("time_s", "calendar_max_s", "steps_back", "violation"),
+    [
+        (1001, 1001, 0, ""),
+        (1001, 990, 0, "early"),
+        (1000, 1001, 0, "doubled"),
+        (900, 1001, 0, "doubled"),
+        (900, 1001, 1, ""),
+        (1000, 1001, 1, "doubled"),
+        (1002, 1030, 0, "lost"),
+        (1002, 1070, 0, ""),
+    ],
+)
+def test_model_of_a_schedule_requires_each_occurrence_once(time_s, calendar_max_s, steps_back, violation):
+    model = ScheduleModel(emptied_s=0, steps_back=0, last_s=1000)
+    with pytest.raises(Violation, match=violation) if violation else nullcontext():
+        model.occurred(time_s, calendar_max_s, steps_back)
+
+
+def test_model_lets_the_calendar_be_ahead_only_until_it_has_followed_a_step_back():
+    clocks = Clocks()
+    before_s = clocks.now_s()
+    clocks.step(-3000)
+    assert clocks.calendar_max_s(clocks.now_s()) >= before_s
+    clocks.settle()
+    assert clocks.calendar_max_s(before_s) >= before_s
+    assert clocks.calendar_max_s(clocks.now_s() + 1) <= clocks.now_s() - 3000
+
+
+def test_model_of_a_journal_leaves_open_only_the_writes_in_flight():
+    writes = [Write(range(1), 0, 1), Write(range(2), 2, 3), Write(range(1, 2), 4, 5), Write(range(1, 3), 6)]
+    assert possible_contents(writes, inf, inf) == [range(1, 2), range(1, 3)]
+    assert possible_contents(writes, 3.5, 4.5) == [range(2), range(1, 2)]
 
 
 async def test_push_endpoint_keeps_a_request_whose_body_arrives_during_a_poll():

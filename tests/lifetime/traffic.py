@@ -2,13 +2,18 @@
 
 import asyncio
 import copy
+import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from typing import Any
 
-from tests.lifetime.applications import Application, all_applications
+from tests.lifetime.applications import YEAR_DAYS, Application, all_applications
 from tests.lifetime.client import Client
+from tests.lifetime.consumers import Competing, Returning
 from tests.lifetime.model import QueueModel
 from tests.lifetime.push import push_applications
+from tests.lifetime.queues import Queue
+from tests.lifetime.scheduling import Scheduling
 from tests.lifetime.violation import TIMEOUT_S, Violation, until_none
 
 STEP_INTERVAL_S = 3.0
@@ -19,10 +24,16 @@ class Traffic:
     def __init__(self, client: Client, seed: str) -> None:
         self.client = client
         self.applications = all_applications(self.client, seed) + push_applications(self.client, seed)
+        for kind, name in ((Competing, "shared"), (Returning, "encodings"), (Scheduling, "calendar-at")):
+            queue = Queue(client, random.Random(f"{seed}/{name}"), name, YEAR_DAYS)
+            self.applications.append(kind(client, queue.rng, queue))
         self.queues = [queue for application in self.applications for queue in application.queues]
         self._is_allowed, self._is_awaited = asyncio.Event(), asyncio.Event()
         self._working: set[Application] = set()
         self._targets = dict.fromkeys(self.applications, 0)
+
+    def application(self, kind: type[Application]) -> Any:
+        return next(each for each in self.applications if isinstance(each, kind))
 
     async def create(self) -> None:
         """Create the queues, and let the applications begin."""

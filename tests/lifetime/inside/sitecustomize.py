@@ -1,4 +1,4 @@
-"""Shortens the intervals and thresholds that have no setting, and counts maintenance events.
+"""Shortens the intervals and thresholds that have no setting, simulates the machine, and counts maintenance events.
 
 It runs at the start of every process of the release under test. A name that no longer exists raises an error, so a
 rename cannot silently restore the slow default.
@@ -9,10 +9,14 @@ import functools
 import gc
 import os
 import sys
+import time
+from contextlib import suppress
 from importlib.machinery import PathFinder
 
 MIB = 1024 * 1024
-COUNTS, BOOT = os.environ["TRIMARAN_LIFETIME_COUNTS"], os.environ["TRIMARAN_LIFETIME_BOOT"]
+COUNTS, MACHINE, SWEEP, IS_LARGE = (
+    os.environ[f"TRIMARAN_LIFETIME_{name}"] for name in ("COUNTS", "MACHINE", "SWEEP", "LARGE")
+)
 
 
 def replace(owner, **values):
@@ -27,8 +31,28 @@ def count(event):
         file.write(b".")
 
 
+def fact(name):
+    """Read a current property of this machine."""
+    with open(os.path.join(MACHINE, f".{name}")) as file:
+        return file.read()
+
+
+def wait_for_disk(syncs):
+    if delay_s := float(fact("sync-delay")):
+        time.sleep(syncs * delay_s)
+
+
+def slowed(sync):
+    def slow_sync(descriptor):
+        wait_for_disk(1)
+        sync(descriptor)
+
+    return slow_sync
+
+
 def housekeeping(module):
-    replace(module, COMPACTION_BYTES_MIN=2 * MIB, BACKOFF_S=1.0, BACKOFF_LOW_SPACE_S=1.0)
+    if not IS_LARGE:
+        replace(module, COMPACTION_BYTES_MIN=2 * MIB, BACKOFF_S=1.0, BACKOFF_LOW_SPACE_S=1.0)
     finish = module.Housekeeping._finish
 
     def counted(self, compaction):
@@ -43,6 +67,7 @@ def lmdb_state(module):
     write = module.LmdbState.write_checkpoint
 
     def counted(*arguments):
+        wait_for_disk(2)  # LMDB syncs the data pages, and then the meta page
         write(*arguments)
         count("checkpoints")
 
@@ -50,14 +75,41 @@ def lmdb_state(module):
 
 
 def tuning(module):
-    module.Tuning.__init__ = functools.partialmethod(module.Tuning.__init__, log_retention_s=3.0)
+    if not IS_LARGE:
+        module.Tuning.__init__ = functools.partialmethod(module.Tuning.__init__, log_retention_s=3.0)
 
 
 def machine_clock(module):
-    """After days of downtime the machines have just booted, and no time service vouches for their clocks."""
-    with open(BOOT) as file:
-        boot_s, uptime_s = float(file.read()), module.uptime_s
-    replace(module, uptime_s=lambda: uptime_s() - boot_s, is_synchronized=lambda: False)
+    booted_s, uptime_s = float(fact("booted")), module.uptime_s
+    replace(module, uptime_s=lambda: uptime_s() - booted_s, is_synchronized=lambda: fact("synchronized") == "True")
+    module.boot_id = lambda: fact("boot-id")  # new after 0.3.0; without it, no downtime would be counted
+
+
+def departures(module):
+    """Stall a sweep that has found leases, for as long as the file `SWEEP` exists."""
+    import asyncio
+
+    def stall():
+        with suppress(FileNotFoundError), open(SWEEP, "r+") as file:
+            file.write("stalled")
+        while os.path.exists(SWEEP):
+            time.sleep(0.01)
+
+    class StallingClient:
+        def __init__(self, client):
+            self._client = client
+
+        def __getattr__(self, name):
+            return getattr(self._client, name)
+
+        async def submit(self, operation, **options):
+            reply = await self._client.submit(operation, **options)
+            if isinstance(reply.outcome, module.AbandonedLeases) and reply.outcome.claims:
+                await asyncio.to_thread(stall)
+            return reply
+
+    create = module.Departures.__init__
+    module.Departures.__init__ = lambda self, client, **others: create(self, StallingClient(client), **others)
 
 
 PATCHES = {
@@ -66,6 +118,7 @@ PATCHES = {
     "trimaran.cluster.raft.tuning": tuning,
     "trimaran.cluster.raft.clock": functools.partial(replace, STABLE_S=10.0),
     "trimaran.cluster.runtime.machine_clock": machine_clock,
+    "trimaran.api.stream.departures": departures,
     "trimaran.cluster.backup.writer": functools.partial(replace, LOG_POINT_S=2.0),
 }
 
@@ -89,6 +142,7 @@ class PatchingFinder:
 
 
 sys.meta_path.insert(0, PatchingFinder)
+replace(os, fsync=slowed(os.fsync), fdatasync=slowed(os.fdatasync))
 # A run starts hundreds of commands, which would spend a fifth of their time scanning the objects of their imports.
 gc.set_threshold(200_000)
 atexit.register(gc.freeze)

@@ -2,6 +2,8 @@
 
 from tests.lifetime.procedures import (
     backups,
+    bad_disks,
+    consumers,
     deploy,
     encryption,
     members,
@@ -10,6 +12,7 @@ from tests.lifetime.procedures import (
     security,
     shards,
     upgrades,
+    wrong_clocks,
 )
 from tests.lifetime.procedures.life import PROCEDURES, Life
 
@@ -17,6 +20,8 @@ __all__ = [
     "PROCEDURES",
     "Life",
     "backups",
+    "bad_disks",
+    "consumers",
     "deploy",
     "encryption",
     "members",
@@ -25,4 +30,5 @@ __all__ = [
     "security",
     "shards",
     "upgrades",
+    "wrong_clocks",
 ]

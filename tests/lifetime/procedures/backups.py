@@ -1,17 +1,21 @@
 """Taking, checking and restoring backups. A directory that all machines share takes the place of S3."""
 
 import re
-from datetime import UTC, datetime
+import time
+from functools import partial
 from pathlib import Path
 
 import aiohttp
 
 from tests.lifetime.checks import doctor_reports
 from tests.lifetime.client import decode
+from tests.lifetime.journal import Journal
 from tests.lifetime.machine import SITE, stop_service
 from tests.lifetime.manual import commands, follows, substitute
+from tests.lifetime.model import CLOCK_TOLERANCE_S
 from tests.lifetime.procedures.deploy import prepare_cluster, start_nodes
 from tests.lifetime.procedures.life import Backup, Life, procedure
+from tests.lifetime.scheduling import timestamp
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
 
@@ -31,7 +35,7 @@ BUCKET, EXAMPLE_TIME = "s3://bucket/prod", "2027-01-09T03:12:00Z"
 DESTINATIONS = SITE / "backups"
 CONTINUOUS = DESTINATIONS / "continuous"
 KEY = {"backup.key": str(SITE / "backup.key")}
-INTERVALS = {"15m": "8s", "7d": "30s"}
+INTERVALS, LARGE_INTERVALS = {"15m": "8s", "7d": "30s"}, {"15m": "30s", "7d": "45s"}
 
 
 async def keep_backups_running(site: Site) -> None:
@@ -43,8 +47,9 @@ async def keep_backups_running(site: Site) -> None:
     if not DESTINATIONS.exists():
         CONTINUOUS.mkdir(parents=True)
         await site.run(CREATE_KEY, KEY, on=machine)
+    intervals = LARGE_INTERVALS if site.is_large else INTERVALS
     machine.backup = machine.start_service(
-        "backup", substitute(CONTINUOUSLY, KEY | INTERVALS | {BUCKET: str(CONTINUOUS)})
+        "backup", substitute(CONTINUOUSLY, KEY | intervals | {BUCKET: str(CONTINUOUS)})
     )
 
 
@@ -53,13 +58,19 @@ async def stop_backups(site: Site) -> None:
         await machine.stop_backup()
 
 
+def start_new_destination() -> None:
+    """Set the continuous backup aside while its process is stopped."""
+    CONTINUOUS.rename(f"{CONTINUOUS}-{len(list(DESTINATIONS.iterdir()))}")
+    CONTINUOUS.mkdir()
+
+
 def _points(folder: Path) -> list[int]:
     return [int(path.name) for path in folder.glob("*") if path.name.isdigit()]
 
 
 def pruned_points() -> int:
     """Count the restore points that `--keep` has deleted."""
-    numbers = [_points(folder) for folder in CONTINUOUS.glob("*/points")]
+    numbers = [_points(folder) for folder in DESTINATIONS.glob(f"{CONTINUOUS.name}*/*/points")]
     return sum(max(each) - len(each) for each in numbers if each)
 
 
@@ -70,8 +81,13 @@ async def take_backup(life: Life) -> None:
     destination = DESTINATIONS / f"single-{len(list(DESTINATIONS.iterdir()))}"
     destination.mkdir()
     async with life.traffic.paused():
-        await site.run(TAKE, KEY | {"/mnt/backups": str(destination)}, on=machine)
-        life.backups.append(Backup(str(destination), life.traffic.save(), site.key, life.has_shards))
+        journal = await Journal.create(life.traffic.client)
+        async with journal.writing():
+            began_s = time.monotonic()
+            await site.run(TAKE, KEY | {"/mnt/backups": str(destination)}, on=machine)
+            check = partial(journal.check, began_s, time.monotonic())
+        await journal.delete()
+        life.backups.append(Backup(str(destination), life.traffic.save(), site.key, life.has_shards, check))
     await site.run(CHECK, KEY | {BUCKET: str(destination)})
 
 
@@ -80,7 +96,7 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
     site = life.site
     async with life.traffic.paused():
         site.destroy(*site.members)
-        site.pass_days(life.days_of_downtime())
+        site.pass_days(life.days_of_downtime(), is_confirmed=True)  # the new machines have just booted, though
         await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cp old-certs/seal.key .")
         await prepare_cluster(site, INIT_WITH_SEAL_KEY)
         first, *others = site.members
@@ -100,6 +116,7 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
         await life.traffic.audit()  # the operator inspects the queues
         await doctor_reports(site, first, "paused")
         await site.run(RESUME)
+        await backup.check_journal()
         life.has_shards = backup.has_shards
 
 
@@ -124,12 +141,16 @@ async def restore_point_in_time(life: Life) -> None:
 
         await until_none(is_missing, f"the backup process writes {count} restore points")
 
-    async with life.traffic.paused():
-        await further_points(2)  # the first may have begun before the pause
-        at = datetime.fromtimestamp(life.site.now_s(), UTC).isoformat(timespec="milliseconds")
-        backup = Backup(str(CONTINUOUS), life.traffic.save(), life.site.key, life.has_shards)
-        await further_points(1)  # so that no later write can be stamped before that time
-    await further_points(1)
+    journal = await Journal.create(life.traffic.client)
+    async with journal.writing():
+        async with life.traffic.paused():
+            paused_s = time.monotonic()
+            await further_points(2)  # the first may have begun before the pause
+            at = timestamp(life.site.clocks.wall_s())
+            check = partial(journal.check, paused_s, time.monotonic() + CLOCK_TOLERANCE_S)
+            backup = Backup(str(CONTINUOUS), life.traffic.save(), life.site.key, life.has_shards, check)
+            await further_points(1)  # so that no later write can be stamped before that time
+        await further_points(1)
     await stop_backups(life.site)
     await _restore(life, backup, f"--at {at} --cluster {folder.name}")
 

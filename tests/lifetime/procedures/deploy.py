@@ -6,8 +6,9 @@ import re
 from tests.chaos.network import HTTP_PORT, HUB
 from tests.lifetime.machine import MIB, Machine
 from tests.lifetime.manual import commands
-from tests.lifetime.site import Site
-from tests.releases.checkout import WORKING_TREE, Checkout
+from tests.lifetime.site import Site, level_of
+from tests.releases.checkout import Checkout
+from trimaran.storage.levels import ENCRYPTION_LEVEL, PUSH_LEVEL
 
 PAGE = "deploy.md"
 CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
@@ -34,14 +35,18 @@ def node_list(machines: list[Machine]) -> str:
     return " ".join(f"{machine.name}={machine.address}" for machine in machines)
 
 
+def _settings(site: Site) -> dict[str, int | None]:
+    return dict.fromkeys(SETTINGS) if site.is_large else SETTINGS
+
+
 def _allow_push(machine: Machine) -> None:
     """Let the node call the workstation. Earlier releases reject the setting."""
-    machine.configure(push_allow=f"{HUB}/32" if machine.release is WORKING_TREE else None)
+    machine.configure(push_allow=f"{HUB}/32" if level_of(machine.release) >= PUSH_LEVEL else None)
 
 
 def adapt_settings(site: Site, machine: Machine) -> None:
     """Add the run's settings to the file that `trimaran init` wrote."""
-    machine.configure(**SETTINGS)
+    machine.configure(**_settings(site))
     _allow_push(machine)
     if not site.has_https:
         machine.configure(https=None, plain_http=True)
@@ -52,7 +57,7 @@ def adapt_settings(site: Site, machine: Machine) -> None:
 def install(site: Site, machine: Machine, earlier: Checkout | None = None) -> None:
     """Install the release under test, or an earlier one."""
     machine.install(earlier or site.release, is_under_test=earlier is None)
-    machine.configure(**SETTINGS | ({"room_reserve_bytes": EARLIER_RESERVE_BYTES} if earlier else {}))
+    machine.configure(**_settings(site) | ({"room_reserve_bytes": EARLIER_RESERVE_BYTES} if earlier else {}))
     _allow_push(machine)
 
 
@@ -64,7 +69,7 @@ async def copy_files(site: Site, machine: Machine) -> None:
 async def prepare_cluster(site: Site, init: str = INIT) -> None:
     """Give three new machines the files of a new cluster, and point the clients at them."""
     site.members[:] = machines = [site.new_machine() for _ in range(3)]
-    flag = " --unencrypted" if site.release is WORKING_TREE and not site.is_encrypted else ""
+    flag = " --unencrypted" if level_of(site.release) >= ENCRYPTION_LEVEL and not site.is_encrypted else ""
     replacements = {INIT: init.strip().replace(EXAMPLE_NODES, node_list(machines) + flag)}
     for number, machine in enumerate(machines, 1):
         replacements |= {f"/n{number}/": f"/{machine.name}/", f"@10.0.0.{number}": f"@{machine.address}"}
@@ -93,4 +98,4 @@ async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool
     site.use_key(created_key(await site.run(CREATE_KEY, on=first)))
     first.install(release or site.release, is_under_test=not release)
     await site.run(SHOW_CLUSTER, {"ID:SECRET": site.key}, codes=(0, 1) if release else (0,))
-    site.is_upgraded = not release
+    site.is_upgraded, site.level = not release, level_of(release or site.release)

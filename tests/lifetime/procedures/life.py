@@ -2,9 +2,12 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 
+from tests.lifetime.checks import LogWatcher
 from tests.lifetime.model import QueueModel
+from tests.lifetime.scheduling import Scheduling
 from tests.lifetime.site import Site
 from tests.lifetime.traffic import Traffic
 
@@ -16,12 +19,15 @@ class Backup(NamedTuple):
     models: list[QueueModel]
     key: str
     has_shards: bool
+    check_journal: Callable[[], Awaitable[None]]
+    """Checks the restored queue of the application that was writing during the backup."""
 
 
 @dataclass
 class Life:
     site: Site
     traffic: Traffic
+    watcher: LogWatcher
     has_shards: bool = False
     backups: list[Backup] = field(default_factory=list)
     """The single backups that the current seal key can restore, oldest first."""
@@ -33,21 +39,29 @@ class Life:
         """Draw a downtime: shorter than a weekend, longer than the shortest retention, or longer than most."""
         return self.rng.choice((1, 2, 5, 5, 9, 40))
 
+    async def settle_clocks(self) -> None:
+        """Wait until the calendar has followed the last change of the wall clocks, if it had to."""
+        if self.site.clocks.settled_s == inf and self.site.has_level_9:
+            await self.traffic.application(Scheduling).follows_wall_clocks()
+            self.site.clocks.settle()
+
 
 class Procedure(NamedTuple):
     run: Callable[[Life], Awaitable[None]]
     weight: float
     applies: Callable[[Life], bool]
+    triggers: str
+    """The safeguard that it must trigger, if any."""
 
 
 PROCEDURES: dict[str, Procedure] = {}
 
 
-def procedure(weight: float = 1.0, applies: Callable[[Life], bool] = lambda life: True):
+def procedure(weight: float = 1.0, applies: Callable[[Life], bool] = lambda life: True, triggers: str = ""):
     """Register a function as a procedure, which a run chooses with this weight whenever it applies."""
 
     def register(function):
-        PROCEDURES[function.__name__] = Procedure(function, weight, applies)
+        PROCEDURES[function.__name__] = Procedure(function, weight, applies, triggers)
         return function
 
     return register

@@ -28,6 +28,21 @@ async def may_stop(site: Site, machine: Machine) -> None:
     await site.run(MAY_STOP, {"n2": machine.name})
 
 
+async def leaders(site: Site, among: list[Machine]) -> list[Machine]:
+    """Wait until each shard's leader is one of these machines, and return the leaders in the order of the shards."""
+    names: list[str | None] = []
+
+    async def obstacle() -> object:
+        status, cluster = await site.call(among[0], "GET", "/v1/cluster")
+        if status != 200:
+            return status, cluster
+        names[:] = [shard.get("leader") for shard in cluster["shards"]]
+        return set(names) - {machine.name for machine in among}
+
+    await until_none(obstacle, "every shard has a reachable leader")
+    return list(map(site.member, names))
+
+
 @procedure()
 async def restart_nodes(life: Life) -> None:
     site = life.site
@@ -41,24 +56,11 @@ async def restart_nodes(life: Life) -> None:
 async def unplug_leader(life: Life) -> None:
     """The machine of a shard's leader loses its network, and returns once all shards have leaders on other nodes."""
     site = life.site
-    leaders: list[str | None] = []
-
-    async def wait_for_leaders(among: list[Machine]) -> None:
-        async def obstacle() -> object:
-            status, cluster = await site.call(among[0], "GET", "/v1/cluster")
-            if status != 200:
-                return status, cluster
-            leaders[:] = [shard.get("leader") for shard in cluster["shards"]]
-            return set(leaders) - {machine.name for machine in among}
-
-        await until_none(obstacle, "every shard has a reachable leader")
-
-    await wait_for_leaders(site.members)
-    machine = site.member(life.rng.choice(leaders))
+    machine = life.rng.choice(await leaders(site, site.members))
     others = [each for each in site.members if each is not machine]
     await may_stop(site, machine)
     with machine.unplugged():
-        await wait_for_leaders(others)
+        await leaders(site, others)
         await doctor_reports(site, others[0], f"{machine.name} is unreachable")
     await site.ready(machine)
 

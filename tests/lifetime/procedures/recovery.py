@@ -3,10 +3,15 @@
 import json
 import os
 import re
+import signal
+import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import combinations
 
 from tests.lifetime.checks import doctor_reports, replicas_agree
+from tests.lifetime.clocks import DAY_S
+from tests.lifetime.journal import Journal
 from tests.lifetime.machine import DATA, MIB, Machine
 from tests.lifetime.manual import commands, follows
 from tests.lifetime.procedures.backups import stop_backups
@@ -37,16 +42,29 @@ UNAVAILABLE = r"critical: .*(cannot be sent or received|trimaran recover)"
 
 @procedure(weight=3)
 async def days_of_downtime(life: Life) -> None:
-    """All machines are shut down or lose power, and return days later."""
-    site = life.site
+    """All machines are shut down or lose power, and return days later. The downtime counts."""
+    site, client, timer = life.site, life.traffic.client, "/v1/queues/tomorrow"
     async with life.traffic.paused():  # a request that stays unanswered for days has no idempotency record left
-        if life.rng.random() < 0.5:
-            await stop_backups(site)
-            await site.stop(*site.members)
+        await client.request("PUT", timer, {"retention_ms": 366 * DAY_S * 1000})
+        await client.request("POST", f"{timer}/messages", {"body": "x", "delay_ms": (DAY_S - 60) * 1000})
+        journal, days = await Journal.create(client), site.clocks.days
+        async with journal.writing():
+            if life.rng.random() < 0.5:
+                await stop_backups(site)
+                await site.stop(*site.members)
+            for machine in site.members:
+                machine.signal(signal.SIGSTOP)
         for machine in site.members:
             machine.cut_power()
-        site.pass_days(life.days_of_downtime())
+        site.pass_days(life.days_of_downtime(), is_confirmed=True)
         await site.start(*site.shuffled())
+    await journal.check()
+
+    async def is_delayed() -> bool:
+        return site.clocks.days > days and not (await client.request("GET", timer))["backlog"]
+
+    await until_none(is_delayed, "a delay has ended during the downtime")
+    await client.request("DELETE", timer)
 
 
 @procedure()
@@ -107,7 +125,7 @@ async def fill_disks(life: Life) -> None:
 
     def fill() -> None:  # repeatedly, because the nodes free space by deleting the log that they kept for their peers
         for machine in site.members:
-            machine.disk.fill(leave_bytes=4 * MIB)
+            machine.disk.fill(leave_bytes=(48 if site.is_large else 4) * MIB)
 
     await doctor_reports(site, site.members[0], r"critical: .*the disk is full", before_each=fill)
     for machine in site.members:
@@ -116,7 +134,7 @@ async def fill_disks(life: Life) -> None:
     site.are_disks_full = False
 
 
-async def _newest(site: Site, inspect: str, machines: list[Machine], shard: int) -> tuple[Machine, str]:
+async def newest(site: Site, inspect: str, machines: list[Machine], shard: int) -> tuple[Machine, str]:
     """Inspect stopped nodes. Return the one with the newest log of a shard, and the id that confirms a recovery."""
     found = []
     for machine in machines:
@@ -127,10 +145,17 @@ async def _newest(site: Site, inspect: str, machines: list[Machine], shard: int)
     return max(found, key=lambda each: each[0])[1:]
 
 
-async def _lose(life: Life, lost: list[Machine], pattern: str = UNAVAILABLE) -> None:
-    """Destroy machines whose writes the survivors have, so that the recovery must lose nothing."""
-    site = life.site
+async def _lose(life: Life, lost: list[Machine], pattern: str = UNAVAILABLE) -> Callable[[], Awaitable[None]]:
+    """Destroy machines, and return the check of a journal that was being written.
+
+    The survivors have all writes of the paused applications. Of the journal's, they may lack only the newest.
+    """
+    site, journal = life.site, await Journal.create(life.traffic.client)
+    replicated_s = time.monotonic()
     await replicas_agree(site)
+    async with journal.writing():
+        for machine in lost:
+            machine.signal(signal.SIGSTOP)
     survivor = next(machine for machine in site.members if machine not in lost)
     if life.rng.random() < 0.5:  # at first only the disks are lost, and the advice must protect the last copy
         for machine in lost:
@@ -140,6 +165,7 @@ async def _lose(life: Life, lost: list[Machine], pattern: str = UNAVAILABLE) -> 
     site.destroy(*lost)
     await doctor_reports(site, survivor, pattern)
     await stop_backups(site)
+    return partial(journal.check, replicated_s)
 
 
 @procedure(weight=2, applies=lambda life: not life.has_shards)
@@ -147,19 +173,20 @@ async def recover_lost_majority(life: Life) -> None:
     site = life.site
     async with life.traffic.paused():
         lost = site.shuffled()[: (len(site.members) + 1) // 2]
-        await _lose(life, lost)
+        check_journal = await _lose(life, lost)
         await site.stop(*site.members)
-        survivor, cluster = await _newest(site, INSPECT, site.members, 0)
+        survivor, cluster = await newest(site, INSPECT, site.members, 0)
         await site.run(FORCE, on=survivor, typed=cluster)
         site.destroy(*(machine for machine in site.members if machine is not survivor))
         site.release_addresses(*lost)
         await site.start(survivor)
+    await check_journal()
     await grow_to(life, 3)
 
 
 async def _recover_shard(site: Site, shard: int, nodes: list[str]) -> None:
     """Recover a data shard on the best of these stopped nodes."""
-    survivor, cluster = await _newest(site, INSPECT_SHARD, list(map(site.member, nodes)), shard)
+    survivor, cluster = await newest(site, INSPECT_SHARD, list(map(site.member, nodes)), shard)
     await site.run(FORCE_SHARD, {"--shard 2": f"--shard {shard}"}, on=survivor, typed=cluster)
 
 
@@ -179,13 +206,14 @@ async def recover_data_shard(life: Life) -> None:
         placement = await site.placement()
         names = life.rng.sample(life.rng.choice(list(placement.values())), 2)
         lost = list(map(site.member, names))
-        await _lose(life, lost, r"critical: [Ss]hard")
+        check_journal = await _lose(life, lost, r"critical: [Ss]hard")
         for shard, nodes in placement.items():
             if len(remaining := [name for name in nodes if name not in names]) == 1:
                 await site.stop(site.member(remaining[0]))
                 await _recover_shard(site, shard, remaining)
                 await site.start(site.member(remaining[0]))
                 await until_none(partial(_unsettled_map, site, shard), f"the map drops the lost replicas of {shard}")
+    await check_journal()
     retire, balance = RETIRE_AND_BALANCE.strip().rsplit("\n", 1)
     for machine in lost:
         await site.run(retire, {"n4": machine.name})
@@ -205,15 +233,16 @@ async def recover_shard_0(life: Life) -> None:
             if all({*nodes} - {machine.name for machine in machines} for nodes in placement.values())
         ]
         lost = life.rng.choice(choices)
-        await _lose(life, lost)
+        check_journal = await _lose(life, lost)
         await site.stop(*site.members)
-        survivor, cluster = await _newest(site, INSPECT_SHARD, site.members, 0)
+        survivor, cluster = await newest(site, INSPECT_SHARD, site.members, 0)
         names = ",".join(machine.name for machine in lost)
         output = await site.run(FORCE_SHARD_0, {"n2,n3": names}, on=survivor, typed=cluster)
         for shard, nodes in re.findall(r"Shard (\d+) has lost its majority too. On the one of (.*) with", output):
             await _recover_shard(site, int(shard), nodes.split(", "))
         site.release_addresses(*lost)
         await site.start(*site.members)
+    await check_journal()
     await grow_to(life, 3)
     await site.run("trimaran shards balance")
     if few := {shard: nodes for shard, nodes in (await site.placement()).items() if len(nodes) < 3}:
@@ -235,7 +264,7 @@ async def restore_stopped_copy(life: Life) -> None:
     async with traffic.paused():
         site.destroy(*(each for each in site.members if each is not machine))
         machine.replace_disk()
-        site.pass_days(life.days_of_downtime())
+        site.pass_days(life.days_of_downtime(), is_confirmed=life.rng.random() < 0.5)
         unpacked = await site.run(UNPACK, archive, on=machine, typed="", codes=(2,))  # shows the id to type
         await site.run(UNPACK, archive, on=machine, typed=re.search(r"name, (\w+), to confirm", unpacked)[1])
         traffic.roll_back(models)

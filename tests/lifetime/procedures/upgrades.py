@@ -39,7 +39,7 @@ async def upgrade_rolling(life: Life) -> None:
         await _switch(life, machine, None)
     await life.traffic.progress()
     await site.run(FINISH)
-    site.is_upgraded = True
+    site.note_upgrade()
 
 
 async def upgrade_with_outage(life: Life) -> None:
@@ -47,7 +47,7 @@ async def upgrade_with_outage(life: Life) -> None:
     site = life.site
     async with life.traffic.paused():
         await site.stop(*site.members)
-        site.pass_days(life.rng.choice((0, 0, 5)))
+        site.pass_days(life.rng.choice((0, 0, 5)), is_confirmed=life.rng.random() < 0.5)
         for machine in site.members:
             install(site, machine)
             if not site.has_https:
@@ -56,4 +56,4 @@ async def upgrade_with_outage(life: Life) -> None:
     await life.traffic.progress()  # the operator watches the cluster before finishing
     await site.ready(*site.members)  # a node may still be replacing its migrated state
     await site.run(FINISH)
-    site.is_upgraded = True
+    site.note_upgrade()
