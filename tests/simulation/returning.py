@@ -26,7 +26,7 @@ LINK_S = 0.1
 def returning_consumer(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """The old gateway has a slow link to the leader. A lease whose extension succeeded must stay with its consumer."""
     world.network.slow_s[follower.name, leader.name] = LINK_S
-    for number in range(12):
+    for number in range(30):
         world.spawn(_return(world, follower.name, leader.name, f"returns-{world.healed}-{number}"))
 
 
