@@ -11,7 +11,7 @@ from tests.lifetime.violation import Violation
 CONSUMERS = 4
 GRACE_S = 0.2
 PRESENT_S = 1.4
-"""How long a subscription surely counts. The leader takes the consumers of a gateway for absent after 1.5 silent s."""
+"""How long a subscription surely counts. A leader of 0.3.0 ends leases once their gateway is silent for 1.5 s."""
 
 
 class Competing(Application):

@@ -58,19 +58,13 @@ async def stop_backups(site: Site) -> None:
         await machine.stop_backup()
 
 
-def start_new_destination() -> None:
-    """Set the continuous backup aside while its process is stopped."""
-    CONTINUOUS.rename(f"{CONTINUOUS}-{len(list(DESTINATIONS.iterdir()))}")
-    CONTINUOUS.mkdir()
-
-
 def _points(folder: Path) -> list[int]:
     return [int(path.name) for path in folder.glob("*") if path.name.isdigit()]
 
 
 def pruned_points() -> int:
     """Count the restore points that `--keep` has deleted."""
-    numbers = [_points(folder) for folder in DESTINATIONS.glob(f"{CONTINUOUS.name}*/*/points")]
+    numbers = [_points(folder) for folder in CONTINUOUS.glob("*/points")]
     return sum(max(each) - len(each) for each in numbers if each)
 
 

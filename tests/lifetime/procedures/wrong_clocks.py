@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from tests.lifetime.checks import doctor_finds
 from tests.lifetime.clocks import DAY_S
-from tests.lifetime.procedures.backups import start_new_destination, stop_backups
+from tests.lifetime.procedures.backups import stop_backups
 from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.queues import HOUR_S, Queue
 from tests.lifetime.safeguards import CALENDAR_STEP, UNCOUNTED_DOWNTIME
@@ -70,7 +70,6 @@ async def step_clocks_forward(life: Life) -> None:
 @procedure(weight=0.5, triggers=CALENDAR_STEP)
 async def step_clocks_back(life: Life) -> None:
     await _step_and_reboot(life, -1)
-    start_new_destination()  # as the manual says, because the times of points never fall
 
 
 @procedure(weight=0.5, triggers=CALENDAR_STEP)
