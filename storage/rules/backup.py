@@ -28,9 +28,9 @@ def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:
     match operation:
         case RecordBackup():
             last = find_last_backup(work.state) or LastBackup(0, 0)
-            at_ms = max(last.at_ms, operation.at_ms)
-            if work.level >= CALENDAR_LEVEL:  # after a step back, a date in the future would hide overdue backups
-                at_ms = min(at_ms, work.date_ms)
+            # After a step back, an earlier record is dated in the future, and would hide overdue backups.
+            is_future = work.level >= CALENDAR_LEVEL and last.at_ms > work.date_ms
+            at_ms = operation.at_ms if is_future else max(last.at_ms, operation.at_ms)
             backup = LastBackup(at_ms, operation.every_ms or last.every_ms)
             work.state.put(keys.LAST_BACKUP_KEY, records.encode(backup))
         case ForgetBackups():

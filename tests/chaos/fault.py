@@ -53,7 +53,7 @@ class Fault:
 
 
 async def wait_for(seconds: float) -> None:
-    """Let real time pass, to pace a client."""
+    """Let real time pass, to pace a client or to let a fault last."""
     with suppress(TimeoutError):
         await asyncio.wait_for(asyncio.Event().wait(), seconds)
 

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
+from tests.chaos.fault import wait_for
 from tests.lifetime.applications import Application
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S
 from tests.lifetime.violation import Violation
@@ -30,9 +31,7 @@ class Returning(Application):
 
     async def step(self) -> None:
         if self.client.site.has_level_9:
-            await self.come_back(
-                lambda: asyncio.sleep(GRACE_S * self.rng.uniform(0.7, 1.1)), lambda: asyncio.sleep(0.1)
-            )
+            await self.come_back(lambda: wait_for(GRACE_S * self.rng.uniform(0.7, 1.1)), lambda: wait_for(0.1))
 
     async def come_back(self, away: Callable[[], Awaitable[None]], back: Callable[[], Awaitable[None]]) -> None:
         """Take messages, do `away` without a stream, extend, and do `back`. A rival must get no extended message."""

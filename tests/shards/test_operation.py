@@ -73,7 +73,8 @@ async def test_cluster_without_shards_has_no_new_series_or_fields() -> None:
     async with gateway() as node:
         samples = await scrape(node)
         assert not [each for each in samples if "shard" in each.labels or "shard" in each.name]
-        assert samples.by("trimaran_handovers_total", "cause").keys() == {"stop", "removal", "damage", "no_room"}
+        causes = samples.by("trimaran_handovers_total", "cause").keys()
+        assert causes == {"stop", "removal", "damage", "no_room", "slow_disk"}
         cluster = (await ask(node, "GET", "/v1/cluster")).document
         assert "shards_changing" not in cluster
         assert "replicas" not in cluster["shards"][0]

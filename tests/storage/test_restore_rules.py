@@ -18,7 +18,7 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import CLUSTER_PAUSED, Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim
-from trimaran.storage.operations.timers import RunTimers
+from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.topics import GetTopic, PutTopic
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.queries.answer import answer
@@ -121,6 +121,14 @@ def test_manual_backup_keeps_the_interval_of_scheduled_ones(shard):
     shard.do(RecordBackup(2000))
     shard.do(RecordBackup(1500, MINUTE_MS))
     assert read(shard, GetBackupStatus()).backup == LastBackup(2000, MINUTE_MS)
+
+
+def test_backup_after_a_step_back_replaces_the_record_that_lies_in_the_future(shard):
+    shard.do(RecordBackup(shard.now_ms, MINUTE_MS))
+    shard.do(SetCalendar(-10 * MINUTE_MS))
+    at_ms = shard.now_ms - 11 * MINUTE_MS
+    shard.do(RecordBackup(at_ms))
+    assert read(shard, GetBackupStatus()).backup == LastBackup(at_ms, MINUTE_MS)
 
 
 @pytest.mark.parametrize("operation", [ForgetBackups(), MarkRestored(0, False, 0)])

@@ -22,7 +22,7 @@ def commands(condition):
 
 def test_paused_cluster_refuses_what_moves_or_expires_messages():
     refused = {"Send", "Receive", "Publish", "Transaction", "RunTimers", "FireSchedule", "StepRedrive"}
-    refused |= {"UploadWorkflow", "CompleteStep"}
+    refused |= {"UploadWorkflow", "CompleteStep", "SetCalendar"}
     assert commands(lambda traits: not traits.runs_while_paused) == refused
 
 

@@ -8,12 +8,14 @@ import atexit
 import functools
 import gc
 import os
+import select
 import sys
 import time
 from contextlib import suppress
 from importlib.machinery import PathFinder
 
 MIB = 1024 * 1024
+POLL_S = 0.01
 COUNTS, MACHINE, SWEEP, IS_LARGE = (
     os.environ[f"TRIMARAN_LIFETIME_{name}"] for name in ("COUNTS", "MACHINE", "SWEEP", "LARGE")
 )
@@ -39,7 +41,7 @@ def fact(name):
 
 def wait_for_disk(syncs):
     if delay_s := float(fact("sync-delay")):
-        time.sleep(syncs * delay_s)
+        select.select((), (), (), syncs * delay_s)  # the injected latency
 
 
 def slowed(sync):
@@ -93,7 +95,7 @@ def departures(module):
         with suppress(FileNotFoundError), open(SWEEP, "r+") as file:
             file.write("stalled")
         while os.path.exists(SWEEP):
-            time.sleep(0.01)
+            time.sleep(POLL_S)
 
     class StallingClient:
         def __init__(self, client):

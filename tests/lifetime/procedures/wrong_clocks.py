@@ -1,11 +1,11 @@
 """Wall clocks that step or are wrong, and downtime that the cluster cannot confirm."""
 
-import asyncio
 import signal
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from tests.chaos.fault import wait_for
 from tests.lifetime.checks import doctor_finds
 from tests.lifetime.clocks import DAY_S
 from tests.lifetime.procedures.backups import stop_backups
@@ -79,7 +79,7 @@ async def pause_machines(life: Life) -> None:
     for machine in site.members:
         machine.set_synchronized(False)
         machine.signal(signal.SIGSTOP)
-    await asyncio.sleep(1)
+    await wait_for(1)
     _step(life, [50 * 60, 10 * HOUR_S])
     for machine in site.members:
         machine.signal(signal.SIGCONT)
