@@ -69,9 +69,9 @@ def test_voter_repeats_its_vote_only_for_the_same_candidate_and_without_a_write(
 
 
 @pytest.mark.parametrize(
-    ("commit_s", "pause_s", "is_patient"), [(0.5, 0, True), (0.09, 0, False), (0.5, MEMORY_S, False)]
+    ("commit_s", "pause_s", "waits_longer"), [(0.5, 0, True), (0.09, 0, False), (0.5, MEMORY_S, False)]
 )
-def test_follower_waits_longer_for_its_leader_only_after_a_very_slow_commit(commit_s, pause_s, is_patient):
+def test_follower_waits_longer_for_its_leader_only_after_a_very_slow_commit(commit_s, pause_s, waits_longer):
     node = EngineHarness()
     node.connect("b", "c")
     node.tick(("b", RequestVote(1, 1, 0, False)))
@@ -81,7 +81,7 @@ def test_follower_waits_longer_for_its_leader_only_after_a_very_slow_commit(comm
         node.tick(("b", node.append((2, 1), term=1)))
     node.wait(1.5)
     node.tick()
-    assert bool(node.got(PreVote)) != is_patient
+    assert bool(node.got(PreVote)) != waits_longer
 
 
 @pytest.mark.parametrize(("commit_us", "keeps_leading"), [(500_000, True), (1000, False)])
