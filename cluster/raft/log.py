@@ -100,11 +100,12 @@ class Log:
 
         floors: indexes from which other replicas need the log now. Unless disk space is low, recent and cached entries
         are kept too, for members that are briefly disconnected and for the followers that this replica may soon have.
+        So is the last entry, without which a leader with a conflicting history would go unnoticed.
         """
         journal = self.journal
         index = min([journal.last_index + 1, *floors])
         if not is_low_on_space and len(self.memberships.latest.members) > 1:
-            index = min(index, self._recent_index(), journal.cached_index)
+            index = min(index, self._recent_index(), journal.cached_index, journal.last_index)
         journal.keep_from(index)
 
     def _recent_index(self) -> int:
