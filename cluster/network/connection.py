@@ -32,7 +32,7 @@ class Connection(asyncio.Protocol):
     ) -> None:
         self.on_frame, self._on_lost = on_frame, on_lost
         self._buffer = bytearray()
-        self._closing = False
+        self._closing = self._is_lost = False
         self.transport: asyncio.Transport | None = None
         self.needs_certificate = False
         """Whether the peer must present a node's certificate. Set this before connecting."""
@@ -117,8 +117,10 @@ class Connection(asyncio.Protocol):
         return HEADER.size - 1 + min(int(size), limit + 1)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Record the cause, and notify the owner."""
-        self.transport = None
+        """Record the cause, and notify the owner, once."""
+        if self._is_lost:
+            return
+        self.transport, self._is_lost = None, True
         self._buffer.clear()
         self.cause = self.cause or (describe_error(error) if error is not None else "")
         self.decided.set()

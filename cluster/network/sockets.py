@@ -14,8 +14,8 @@ import os
 import socket
 import ssl
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import structlog
@@ -71,9 +71,10 @@ async def dial(connection: Connection, address: str, name: str, tls: Tls | None)
     try:
         if address.startswith("unix:"):
             async with asyncio.timeout(HELLO_TIMEOUT_S):
-                await asyncio.get_running_loop().create_unix_connection(
-                    lambda: connection, address.removeprefix("unix:")
-                )
+                with _reporting_loss(connection):
+                    await asyncio.get_running_loop().create_unix_connection(
+                        lambda: connection, address.removeprefix("unix:")
+                    )
             return None
         host, port = split_address(address)
         *earlier, last = await _resolve(host, port)
@@ -117,7 +118,19 @@ async def _connect(connection: Connection, host: str, port: int, name: str, tls:
         }
         options["ssl_shutdown_timeout"] = TLS_SHUTDOWN_TIMEOUT_S
     async with asyncio.timeout(HELLO_TIMEOUT_S):
-        await asyncio.get_running_loop().create_connection(lambda: connection, host, port, **options)
+        with _reporting_loss(connection):
+            await asyncio.get_running_loop().create_connection(lambda: connection, host, port, **options)
+
+
+@contextmanager
+def _reporting_loss(connection: Connection) -> Iterator[None]:
+    """If connecting is cancelled after the connection was made, uvloop closes it without telling the protocol."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        if connection.transport is not None:
+            connection.connection_lost(None)
+        raise
 
 
 class Listener(ABC):
@@ -233,7 +246,8 @@ class ShardListener(Listener):
             options["ssl_shutdown_timeout"] = TLS_SHUTDOWN_TIMEOUT_S
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
-                await loop.connect_accepted_socket(lambda: connection, accepted, **options)
+                with _reporting_loss(connection):
+                    await loop.connect_accepted_socket(lambda: connection, accepted, **options)
                 await connection.decided.wait()
         except TimeoutError:
             cause = f"the peer sent no hello within {HELLO_TIMEOUT_S} s"

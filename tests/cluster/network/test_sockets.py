@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import uvloop
 from structlog.testing import capture_logs
 
 from tests.cluster.network.certs import Authority
@@ -451,3 +452,27 @@ async def test_refused_dial_is_described_without_an_error_number() -> None:
         unused.bind(("127.0.0.1", 0))
         with pytest.raises(ConnectionError, match=r"^connection refused$"):
             await dial(Connection(lambda *_: None, lambda _: None), f"127.0.0.1:{unused.getsockname()[1]}", "n2", None)
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+@pytest.mark.parametrize("iterations", range(1, 6))
+def test_connection_is_usable_or_reported_lost_whenever_its_deadline_passes(run, iterations: int) -> None:
+    """A process that stalls in a sync may read a hello in the same iteration in which the deadline passes."""
+
+    async def accept() -> None:
+        owner, (ours, theirs) = Host(None), socket.socketpair()
+        with theirs:
+            theirs.sendall(hello("n2"))
+            task = asyncio.create_task(owner.port_._identify(ours, "local"))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.wait({task})
+            for connection in owner.met.values():
+                connection.send(PING)
+                connection.close()
+            await until(lambda: all(each in owner.lost for each in owner.met.values()))
+            await asyncio.sleep(0)
+            assert len(owner.lost) <= 1
+
+    run(accept())
