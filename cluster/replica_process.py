@@ -60,6 +60,11 @@ TIMER_S = 0.001
 loop.
 """
 
+STALL_S, PAUSE_S = 0.25, 0.02
+"""After a tick that took `STALL_S`, the next one waits for `PAUSE_S`. A handshake needs several iterations of the event
+loop, and would never meet its deadline if each of them waited for a slow disk.
+"""
+
 _NO_RAFT_PORT = "this node has no Raft port: start it with --raft HOST:PORT, an address that other nodes can reach"
 
 _log = structlog.get_logger()
@@ -136,7 +141,7 @@ class ReplicaProcess:
         """The level that every open connection is known to support."""
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
-        self._wakeup_s = -inf
+        self._wakeup_s = self._paused_until_s = -inf
         self._stopping: asyncio.Future[None] | None = None
         self._closed = False
 
@@ -288,7 +293,17 @@ class ReplicaProcess:
         """Schedule one tick, possibly a short one, for all events of this event-loop iteration."""
         if not self._scheduled:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._tick)
+            asyncio.get_running_loop().call_soon(self._tick_unless_paused)
+
+    def _tick_unless_paused(self) -> None:
+        begun_s = time.monotonic()
+        if begun_s < self._paused_until_s:
+            delay_s = max(self._paused_until_s - begun_s, TIMER_S)
+            asyncio.get_running_loop().call_later(delay_s, self._tick_unless_paused)
+            return
+        self._tick()
+        if (ended_s := time.monotonic()) - begun_s >= STALL_S:
+            self._paused_until_s = ended_s + PAUSE_S
 
     def _tick(self) -> None:
         self._scheduled = False

@@ -12,7 +12,7 @@ from tests.api.test_serve import shard as shard_config
 from tests.cluster.disk_cluster import DiskCluster
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
-from trimaran.cluster.replica_process import ReplicaProcess
+from trimaran.cluster.replica_process import PAUSE_S, STALL_S, ReplicaProcess
 from trimaran.node.config import load
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
@@ -70,6 +70,20 @@ def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(
     shard._tick()
     assert leader.engine.is_leader
     assert isinstance(cluster.answer(seq), Sent)
+
+
+@pytest.mark.parametrize(("tick_s", "pause_s", "ticks"), [(TICK_S, 0, 2), (STALL_S, 0, 1), (STALL_S, PAUSE_S, 2)])
+def test_event_loop_runs_without_ticks_for_a_moment_after_a_stall(
+    cluster: DiskCluster, shard: ReplicaProcess, tick_s: float, pause_s: float, ticks: int
+) -> None:
+    def slowly() -> None:
+        cluster.now_s += 1.01 * tick_s
+
+    with patch.object(shard, "_tick", side_effect=slowly) as tick:
+        shard._tick_unless_paused()
+        cluster.now_s += pause_s
+        shard._tick_unless_paused()
+    assert tick.call_count == ticks
 
 
 def test_damage_in_a_slow_short_tick_is_handled_before_further_input(
