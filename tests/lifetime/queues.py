@@ -8,6 +8,7 @@ from tests.lifetime.client import Client, decode, encode
 from tests.lifetime.clocks import DAY_S
 from tests.lifetime.contents import Content, native_content
 from tests.lifetime.model import Message, QueueModel
+from trimaran.storage.levels import CALENDAR_LEVEL
 
 HOUR_S = 3600
 UNCONFIRMED_LEASE_S = 10
@@ -42,7 +43,8 @@ class Queue:
         lifetime_s = options["ttl_ms"] / 1000 if "ttl_ms" in options else self.model.retention_s
         self.sent, self.sent_bytes = self.sent + 1, self.sent_bytes + len(content.body)
         at_s = datetime.fromisoformat(options["at"]).timestamp() if "at" in options else 0.0
-        return Message(content, now_s, due_s, due_s + lifetime_s, options.get("group", ""), at_s)
+        may_be_undated = self.client.site.level < CALENDAR_LEVEL
+        return Message(content, now_s, due_s, due_s + lifetime_s, options.get("group", ""), at_s, may_be_undated)
 
     async def send(self, options: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Send a batch of random contents with these options, and return the responses."""
