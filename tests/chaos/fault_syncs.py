@@ -8,6 +8,7 @@ from tests.processes.nodes import eventually
 from trimaran.cluster.election_log import HANDOVERS
 
 HANDED_OVER = HANDOVERS["slow_disk"]
+LEADER_DELAYS_S = (0.15, 0.25, 0.5)
 
 
 class SlowDisks(Fault):
@@ -42,17 +43,19 @@ class SlowLeaderDisk(Fault):
     hold_s = (4.0, 10.0)
 
     async def inject(self) -> str:
-        fleet, delay_s = self.fleet, self.rng.choice((0.15, 0.25, 0.5))
+        fleet, delay_s = self.fleet, self.rng.choice(LEADER_DELAYS_S)
         self.slow, self.handovers = await fleet.leader(), fleet.times_logged(HANDED_OVER)
         fleet.machines[self.slow].delay_syncs(delay_s)
 
         async def has_handed_over() -> bool:
+            nonlocal delay_s
             if (leader := await fleet.leader()) == self.slow:
                 return False
             if fleet.times_logged(HANDED_OVER) > self.handovers:
                 return True
-            await self.heal()  # a busy machine has caused an election, so the new leader gets the slow disk
-            self.slow = leader
+            # An election came first, as it may if a commit outlasts the timeout. The new leader must hand over.
+            await self.heal()
+            self.slow, delay_s = leader, min(LEADER_DELAYS_S)
             fleet.machines[leader].delay_syncs(delay_s)
             return False
 
