@@ -94,6 +94,8 @@ class Elections:
         self._core.election_deadline_s += stalled_s
         self._backoff_until_s += stalled_s
         self._leader_contact_s += stalled_s
+        if stalled_s and self._core.is_candidate:
+            self._backoff_until_s = self._monotonic() + self._timeouts.slow_retry_s(stalled_s)
 
     def on_leader_contact(self) -> None:
         """Restart the election timer and abandon any open pre-vote round."""

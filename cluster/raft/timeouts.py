@@ -27,6 +27,13 @@ class Timeouts:
         """Return the short wait before campaigning when there is no leader to wait for."""
         return self._rng.uniform(0.0, self._tuning.jitter_s) + self.election_delay_s
 
+    def slow_retry_s(self, commit_s: float) -> float:
+        """Return the wait before another campaign, for a candidate that needed `commit_s` to store its own vote.
+
+        The voters may need as long. Two candidates that gave up sooner would take turns for ever.
+        """
+        return self.retry_s() + commit_s * self._rng.uniform(1.5, 3.0)
+
     def candidacy_s(self) -> float:
         """Return how long a candidate waits for the votes of one round."""
         return self._rng.uniform(0.5, 1) * self._tuning.candidacy_s

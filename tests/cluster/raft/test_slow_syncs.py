@@ -47,6 +47,15 @@ def test_late_vote_starts_another_round_in_the_same_term():
     assert (node.engine.is_leader, node.engine.current_term) == (True, 1)
 
 
+@pytest.mark.parametrize(("waited_s", "tries_again"), [(2.0, False), (5.0, True)])
+def test_slow_candidate_gives_its_voters_time_to_store_their_votes(waited_s, tries_again):
+    node = candidate("abcde")
+    commit_slowly(node, 1.5)
+    node.wait(waited_s)
+    node.tick()
+    assert bool(node.got(PreVote)) == tries_again
+
+
 def test_votes_of_different_rounds_are_no_majority():
     node = candidate("abcde")
     node.tick(("b", Vote(1)))
