@@ -124,7 +124,7 @@ async def _connect(connection: Connection, host: str, port: int, name: str, tls:
 
 @contextmanager
 def _reporting_loss(connection: Connection) -> Iterator[None]:
-    """If connecting is cancelled after the connection was made, uvloop closes it without telling the protocol."""
+    """If connecting is cancelled after the connection was made, uvloop closes it, and does not report the loss."""
     try:
         yield
     except asyncio.CancelledError:

@@ -134,7 +134,7 @@ class Oracle(Watch):
 
     def mended(self, indexes: list[int]) -> None:
         for _ in indexes:
-            self.count("entries mended")
+            self.count("entries repaired")
 
     def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], checkpoint_index: int) -> None:
         self.count("copies installed")

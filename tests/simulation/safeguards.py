@@ -19,7 +19,7 @@ LOGGED = {
     HANDOVERS["no_room"]: "handovers for a full disk",
 }
 """The counter for each log event, or for each cause of a handover."""
-COUNTED = ("cluster time resumed", "elections with slow syncs", "copies installed", "entries mended")
+COUNTED = ("cluster time resumed", "elections with slow syncs", "copies installed", "entries repaired")
 
 
 def triggered_by(event: Mapping[str, Any]) -> str | None:

@@ -188,5 +188,5 @@ def test_memory_store_models_a_cut_log(cut, remaining):
     store = store.crashed()
     assert (store.has_lost_data, store.last_index) == (True, remaining)
     with tick(store):
-        store.set_meta("born", b"2")
+        store.set_meta("vote", b"2")
     assert not store.crashed().has_lost_data
