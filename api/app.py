@@ -17,13 +17,12 @@ from trimaran.api.access.authentication import authentication_middleware
 from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
-from trimaran.api.access.signing_keys import SIGNING_KEYS, SigningKeys
-from trimaran.api.access.submitter import CLIENT
 from trimaran.api.admin import health
 from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.aws import endpoint
-from trimaran.api.aws.shared_state import SharedState
+from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.console.pages import OPEN, add_console
+from trimaran.api.gateway.context import CLIENT, CONTEXT, GatewayContext
 from trimaran.api.http.decoder import DECODER, DecoderProcess
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
 from trimaran.api.http.hot_path import Shortcuts
@@ -40,7 +39,9 @@ from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.push import TARGETS
 from trimaran.api.overview.queue_table import TABLES, Cached, QueueTables
 from trimaran.api.overview.stuck import STUCK, stuck_cache
-from trimaran.api.push.context import PUSH, PushContext
+from trimaran.api.push.allow_list import AllowList
+from trimaran.api.push.own_ports import OwnPorts
+from trimaran.api.push.sender import SENDER, Sender
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
 from trimaran.cluster.client.router import ShardRouter
@@ -75,10 +76,10 @@ def application(
     app[KEYS] = keys = KeyCache(client, SealFile(settings.seal_key), settings.request_timeout_ms)
     app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
-    app[SIGNING_KEYS] = SigningKeys(client, keys.seal_file, settings.request_timeout_ms)
-    app[PUSH] = push = PushContext(client, keys.seal_file, settings.push_allow, settings.request_timeout_ms)
-    app.on_cleanup.append(lambda _: push.sender.close())
-    app[endpoint.SHARED] = SharedState(push, app[SIGNING_KEYS])
+    app[CONTEXT] = GatewayContext(client, keys.seal_file, settings.request_timeout_ms)
+    app[SENDER] = sender = Sender(AllowList.parse(settings.push_allow), OwnPorts(client))
+    app.on_cleanup.append(lambda _: sender.close())
+    app[endpoint.SUBSCRIPTION_NAMES] = SubscriptionNames(client)
     app[TARGETS] = Cached(list[PushTargetInfo]())
     app[TABLES] = QueueTables()
     app[STUCK] = stuck_cache()

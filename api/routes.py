@@ -25,10 +25,10 @@ from trimaran.api.native import (
     topics,
     transactions,
 )
+from trimaran.api.native import push as push
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, browse, flow, holders, problems, search
-from trimaran.api.push import routes as push
 from trimaran.api.stream import endpoint as stream_endpoint
 from trimaran.api.workflows import results, state, upload
 from trimaran.storage.rights import Right

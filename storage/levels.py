@@ -96,7 +96,7 @@ PUSH_LEVEL = 9
 DOTTED_KEYS_LEVEL = 9
 """In body filters and in bodies, a key with dots is a path (`storage.filters.filter`)."""
 SEQUENCE_NUMBERS_LEVEL = 9
-"""The time of the raise is stored, and selects the format of sequence numbers (`api.aws.sqs.message_ids`)."""
+"""The time of the raise is stored, and selects the format of sequence numbers (`api.gateway.message_ids`)."""
 RETROACTIVE_DELAY_LEVEL = 9
 """A queue's changed delay can apply to its waiting messages (`storage.rules.reordering`)."""
 

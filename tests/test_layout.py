@@ -122,7 +122,7 @@ def test_access_control_does_not_import_the_apis() -> None:
 @pytest.mark.parametrize("step", [r"grant\.missing\(", r"grant\.excess\(", r"Keyed\([^)]", r"\.withhold_if_revoked\("])
 def test_only_the_submitter_authorizes_and_applies_idempotency(step: str) -> None:
     homes = {str(path.relative_to(ROOT)) for path in (ROOT / "api").rglob("*.py") if re.search(step, path.read_text())}
-    assert homes == {"api/access/submitter.py"}
+    assert homes == {"api/gateway/submitter.py"}
 
 
 def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:

@@ -21,9 +21,15 @@ from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_fr
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import AUDITED_RIGHTS, NAMED_RESOURCES, NODE_LOCAL_RIGHTS, AccessKey, Grant
+from trimaran.api.access.rights import (
+    AUDITED_RIGHTS,
+    NAMED_RESOURCES,
+    NODE_LOCAL_RIGHTS,
+    AccessErrors,
+    AccessKey,
+    Grant,
+)
 from trimaran.api.access.sigv4 import SignatureError
-from trimaran.api.access.submitter import AccessErrors
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import ABANDONED
 from trimaran.api.http.problem import Problem

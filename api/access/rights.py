@@ -6,6 +6,7 @@ operation, from any API, requires the rights that its `required_rights` lists fo
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple, TypeVar
 
@@ -129,3 +130,11 @@ class Grant(NamedTuple):
             return None
         needed = operation.required_rights()
         return next((need for need in needed if not self.allows(need)), None)
+
+
+class AccessErrors(NamedTuple):
+    """A protocol's errors for a missing right, an exceeded rate quota, and a key that was revoked during a wait."""
+
+    forbidden: Callable[[Grant, Need], Exception]
+    too_many: Callable[[Excess], Exception]
+    revoked: Callable[[], Exception]

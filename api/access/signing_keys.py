@@ -14,8 +14,6 @@ import time
 from contextlib import suppress
 from functools import cached_property
 
-from aiohttp import web
-
 from trimaran.api.access.sealing import KEY_BYTES, Sealer, SealError, SealFile
 from trimaran.api.access.signing import Signer, certificate_path, generate_key, seal_private_key, unseal
 from trimaran.cluster.client.errors import ClusterError
@@ -85,7 +83,7 @@ class SigningKeys:
                 raise
         return _find_certificate(self._stored, path)
 
-    async def rotation(self, *, drop_old: bool) -> AddSigningKey:
+    async def prepare_rotation(self, *, drop_old: bool) -> AddSigningKey:
         """Generate a key, and return the operation that replaces all others with it."""
         key = await asyncio.to_thread(generate_key)
         return AddSigningKey(seal_private_key(self._sealer(), key), key.certificate, "drop" if drop_old else "replace")
@@ -156,6 +154,3 @@ def _find_certificate(stored: SigningKeyList, path: str) -> bytes | None:
     if stored.unsealed is not None:
         served.append(stored.unsealed.certificate)
     return next((each for each in served if path.endswith(certificate_path(each))), None)
-
-
-SIGNING_KEYS = web.AppKey("signing_keys", SigningKeys)

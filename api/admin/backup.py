@@ -7,11 +7,11 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.problem import SERVER
 from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import Route
 from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, ResumeCluster
 from trimaran.storage.rights import Right

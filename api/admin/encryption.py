@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.request import respond
 from trimaran.api.openapi.route import Route

@@ -13,13 +13,13 @@ from trimaran.api.access.authentication import identify
 from trimaran.api.access.checks import is_local
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.seal_check import check_against_keys
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import choice, respond
-from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
 from trimaran.cluster.client.clock_problems import find_clock_problems

@@ -7,10 +7,10 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from trimaran.api.gateway.submit import router_of, submit
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
-from trimaran.api.native.submit import router_of, submit
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.client.status import Status

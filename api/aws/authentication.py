@@ -17,9 +17,8 @@ from trimaran.api.access import sigv4
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_local
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import AccessKey, Grant
+from trimaran.api.access.rights import AccessErrors, AccessKey, Grant
 from trimaran.api.access.sigv4 import Claim, SignatureError
-from trimaran.api.access.submitter import AccessErrors
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import DEFAULT_LOCATION
 from trimaran.api.http.memory_budget import reservation_of

@@ -10,8 +10,10 @@ from typing import NamedTuple, Protocol
 from trimaran.api.aws.errors import AwsError, common, sqs
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, no_such_queue
 from trimaran.api.aws.protocols import SQS
-from trimaran.api.aws.shared_state import SharedState
+from trimaran.api.aws.sns.subscription_names import SubscriptionNames
+from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.http.problem import quota_detail, upgrade_detail
+from trimaran.api.push.sender import Sender
 from trimaran.cluster.client.old_idempotency_keys import Digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
@@ -77,7 +79,9 @@ class Call:
     """Like `submit`, but not counted against request quotas: for the later operations of a request."""
     require: Callable[[Need], None]
     """Raises `AwsError` unless the client has this right. A request with only invalid entries submits nothing."""
-    shared: SharedState
+    context: GatewayContext
+    push_sender: Sender
+    subscription_names: SubscriptionNames
     base: Callable[[], str]
     trace: str | None = None
     invocation: str | None = None

@@ -26,7 +26,6 @@ from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
 from trimaran.api.access.signing import CERTIFICATE_PATH
 from trimaran.api.access.sigv4 import SignatureError
-from trimaran.api.access.submitter import Submitter
 from trimaran.api.aws import protocols, query
 from trimaran.api.aws.authentication import ANONYMOUS, access_errors, authenticate, check_unsigned_get, is_subscribe_url
 from trimaran.api.aws.calls import Call, IdempotencyKey, Submit
@@ -34,9 +33,11 @@ from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
 from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect
 from trimaran.api.aws.shapes import Shape
-from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.aws.sns import actions as sns
+from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.aws.sqs import actions as sqs
+from trimaran.api.gateway.context import CONTEXT
+from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import check_capacity, reservation_of
@@ -44,6 +45,7 @@ from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS
 from trimaran.api.openapi.route import Route
+from trimaran.api.push.sender import SENDER
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import Operation
@@ -53,7 +55,7 @@ from trimaran.storage.rights import Right
 FORM = "application/x-www-form-urlencoded"
 ACTION = web.RequestKey("action", str)
 """The request key that holds the service and action, for metrics."""
-SHARED = web.AppKey("aws_shared_state", SharedState)
+SUBSCRIPTION_NAMES = web.AppKey("subscription_names", SubscriptionNames)
 _INVOCATION = "amz-sdk-invocation-id"
 """The header in which AWS SDKs send the same id with every retry of a call."""
 _DOTNET = "aws-sdk-dotnet"
@@ -146,7 +148,7 @@ async def _certificate(request: web.Request) -> web.Response:
     """Serve the certificate at a `SigningCertURL`. It is public, so no authentication is needed."""
     request[ACTION] = "SNS certificate"
     try:
-        certificate = await request.app[SHARED].signing_keys.certificate(request.path)
+        certificate = await request.app[CONTEXT].signing_keys.certificate(request.path)
     except ClusterError as error:
         return web.Response(status=503, text=f"The cluster is unavailable: {error.detail}.")
     if certificate is None:
@@ -228,7 +230,9 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
         submit,
         unmetered,
         submitter.require,
-        request.app[SHARED],
+        request.app[CONTEXT],
+        request.app[SENDER],
+        request.app[SUBSCRIPTION_NAMES],
         partial(base_url, request),
         trace,
         invocation,

@@ -16,17 +16,17 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.sns.topic_attributes import DATA_PROTECTION, TAG_PREFIX, check_topic_attribute
+from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import SERVER, invalid, refused
 from trimaran.api.http.request import SETTINGS, queue_name, read, respond, wants_msgpack
+from trimaran.api.native.push import current_endpoint, read_target
+from trimaran.api.native.push_formats import PushTargetIn
 from trimaran.api.native.queues import check_settings
 from trimaran.api.native.quotas import QuotaIn, read_quota
 from trimaran.api.native.schedules import ScheduleIn, plan_out, read_schedule
-from trimaran.api.native.submit import router_of, submitter_of
 from trimaran.api.native.topics import SubscriptionIn, TopicIn, read_subscription, read_topic
 from trimaran.api.openapi.route import Route
-from trimaran.api.push.formats import PushTargetIn
-from trimaran.api.push.routes import current_endpoint, read_target
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushTarget

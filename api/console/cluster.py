@@ -10,8 +10,8 @@ from urllib.parse import quote
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.submitter import CLIENT
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
 from trimaran.api.overview.backups import backup_problems

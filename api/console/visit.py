@@ -21,10 +21,10 @@ from yarl import URL
 from trimaran.api.access.authentication import GRANT, authorize_and_handle
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey
-from trimaran.api.access.submitter import CLIENT
 from trimaran.api.console.access import SignInNeededError, authenticate
 from trimaran.api.console.display import formatting, setting_fields
 from trimaran.api.console.forms import read_form
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK

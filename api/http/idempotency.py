@@ -45,7 +45,7 @@ class KeyScope:
 
 
 class RequestKey(msgspec.Struct, gc=False):
-    """A request's Idempotency-Key. It implements `api.access.submitter.IdempotencyKey`."""
+    """A request's Idempotency-Key. It implements `api.gateway.submitter.IdempotencyKey`."""
 
     scope: KeyScope
     key: str

@@ -25,9 +25,9 @@ from opentelemetry.trace import Link, SpanKind, StatusCode, TraceFlags, Tracer
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.endpoint import ACTION, TRACE_HEADER
 from trimaran.api.aws.sqs.message_format import TRACE
+from trimaran.api.gateway.tracing import TRACEPARENT, TRACEPARENT_FORM, TRACESTATE, TRACESTATE_FORM
 from trimaran.api.http.meter import ABANDONED, PROBLEM
 from trimaran.api.http.problem import Problem
-from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM, TRACESTATE, TRACESTATE_FORM
 from trimaran.api.stream.callers import TRACER
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply

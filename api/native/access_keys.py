@@ -11,13 +11,13 @@ from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.new_keys import new_id, new_secret
 from trimaran.api.access.sealing import SealError
 from trimaran.api.access.signing import certificate_path
-from trimaran.api.access.signing_keys import SIGNING_KEYS
+from trimaran.api.gateway.context import CONTEXT
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Time, describe, text
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_options import check_text
-from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.storage.limits import ACCESS_NOTE_BYTES_MAX, ACCESS_PATTERN_STARS_MAX, ACCESS_PATTERNS_MAX
 from trimaran.storage.operations import refusals
@@ -137,7 +137,7 @@ async def revoke_key(request: web.Request) -> web.Response:
 async def rotate_signing_key(request: web.Request) -> web.Response:
     """Replace the key that signs SNS notifications."""
     params = await read(request, RotationIn)
-    rotation = await request.config_dict[SIGNING_KEYS].rotation(drop_old=params.drop_old)
+    rotation = await request.config_dict[CONTEXT].signing_keys.prepare_rotation(drop_old=params.drop_old)
     await submit(request, rotation, keyed=False)
     return respond(request, RotationOut(certificate_path(rotation.certificate)))
 

@@ -19,11 +19,11 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_format import MessageIn, PackedMessageIn
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import invalid, too_deep
 from trimaran.api.http.request import json_in_utf8, media_type, read_bytes
-from trimaran.api.native.message_format import MessageIn, PackedMessageIn
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, DEDUP_BYTES_MAX
 
 EVENT, EVENTS = "application/cloudevents+json", "application/cloudevents-batch+json"

@@ -10,10 +10,10 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import SETTINGS, respond
-from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError

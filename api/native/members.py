@@ -13,7 +13,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import add_details
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond

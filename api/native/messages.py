@@ -12,6 +12,9 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
+from trimaran.api.gateway.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
+from trimaran.api.gateway.message_options import check_due_time, check_text
+from trimaran.api.gateway.submit import continue_local_read, query, router_of, submit
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import encode_document, encode_list
@@ -29,9 +32,6 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.native.final_states import fate_out, not_found, redact
-from trimaran.api.native.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
-from trimaran.api.native.message_options import check_due_time, check_text
-from trimaran.api.native.submit import continue_local_read, query, router_of, submit
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import messages_in

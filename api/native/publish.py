@@ -10,14 +10,14 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
+from trimaran.api.gateway.message_options import read_runs
+from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, query, submit
+from trimaran.api.gateway.tracing import attach_trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
-from trimaran.api.native.message_options import read_runs
-from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, query, submit
-from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_query
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, split_routing_key

@@ -9,13 +9,13 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
-from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo

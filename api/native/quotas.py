@@ -8,10 +8,10 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Count
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, read, respond
-from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route, put_responses
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.records import Quota, Usage

@@ -10,7 +10,11 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.submitter import Submitter
+from trimaran.api.gateway.message_format import MessageOut, decode_message, unquote_json
+from trimaran.api.gateway.message_options import check_text, options_out
+from trimaran.api.gateway.receipts import Lease, new_token, receipt_prefix
+from trimaran.api.gateway.submit import submit_with, submitter_of
+from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN, Drain
 from trimaran.api.http.encoder import encode_list
@@ -29,11 +33,7 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, FilterTimeoutOut, filter_timeout, read_consumer_filter
-from trimaran.api.native.message_format import MessageOut, decode_message, unquote_json
-from trimaran.api.native.message_options import check_text, options_out
-from trimaran.api.native.receipts import Lease, new_token, receipt_prefix
 from trimaran.api.native.settle import AckIn, ResultOut, ResultsOut, ack
-from trimaran.api.native.submit import submit_with, submitter_of
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply

@@ -11,6 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import CHANGE
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe, ref
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.refusal_table import REFUSALS
@@ -27,7 +28,6 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import read_filter
-from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, Route, in_query
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations import refusals

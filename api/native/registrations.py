@@ -8,12 +8,12 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Time, describe, text
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, integer, read, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_options import check_text
-from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_responses
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX
 from trimaran.storage.operations.registrations import (

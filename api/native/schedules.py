@@ -9,15 +9,15 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_format import MessageIn, PackedMessageIn, decode_message, encode_message
+from trimaran.api.gateway.message_options import read_runs
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Count, Id, QueueName, RoutingKey, Time, TopicName, describe
 from trimaran.api.http.problem import SERVER, invalid, out_of_range
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.request import RequestBody, integer, read, read_either, respond, wants_msgpack
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import MessageIn, PackedMessageIn, decode_message, encode_message
-from trimaran.api.native.message_options import read_runs
-from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.cluster.leader.cron import ScheduleError, canonical_zone, unwrap_ranges
 from trimaran.cluster.leader.schedules import next_times, timing_of

@@ -9,15 +9,15 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
+from trimaran.api.gateway.message_options import has_options, read_runs
+from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, submit
+from trimaran.api.gateway.tracing import attach_trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, Time
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import JSON, parse, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.cloud_events import EVENT_TYPES, is_event, read_events
-from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
-from trimaran.api.native.message_options import has_options, read_runs
-from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
-from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
@@ -127,7 +127,7 @@ async def encode_batch(
     """Return the messages' options and their encoded block. Raises `Problem`.
 
     `place` is the template of a message's JSON path, for errors. `trace` has the attributes to add to messages without
-    a trace context (`api.native.tracing`).
+    a trace context (`api.gateway.tracing`).
     """
     if trace:
         attach_trace(trace, batch)

@@ -10,12 +10,9 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.submitter import CLIENT
-from trimaran.api.http.fields import describe, text
-from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import RequestBody, idempotency_key, queue_name, read, respond
-from trimaran.api.native.message_options import Delay, check_text
-from trimaran.api.native.receipts import (
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.message_options import Delay, check_text
+from trimaran.api.gateway.receipts import (
     Lease,
     ParsedReceipts,
     Receipts,
@@ -24,7 +21,10 @@ from trimaran.api.native.receipts import (
     read_receipts,
     stale_pairs,
 )
-from trimaran.api.native.submit import Submit, submit
+from trimaran.api.gateway.submit import Submit, submit
+from trimaran.api.http.fields import describe, text
+from trimaran.api.http.problem import invalid
+from trimaran.api.http.request import RequestBody, idempotency_key, queue_name, read, respond
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter

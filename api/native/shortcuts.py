@@ -14,7 +14,10 @@ from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.submitter import CLIENT, Submitter
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submit import Submit, submit_with, submitter_of
+from trimaran.api.gateway.submitter import Submitter
+from trimaran.api.gateway.tracing import TRACEPARENT
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.hot_path import Batching
 from trimaran.api.http.idempotency import KeyScope
@@ -22,8 +25,6 @@ from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import route_of
 from trimaran.api.http.request import JSON, MSGPACK, media_type, parse, queue_name, response_type
 from trimaran.api.native import receive, send, settle
-from trimaran.api.native.submit import Submit, submit_with, submitter_of
-from trimaran.api.native.tracing import TRACEPARENT
 
 _NO_HEADERS = CIMultiDictProxy(CIMultiDict[str]())
 _PER_REQUEST_HEADERS = (TRACEPARENT, "ce-specversion")

@@ -8,7 +8,10 @@ from typing import Any, Literal, TypedDict
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.message_format import decode_message
+from trimaran.api.gateway.receipts import new_token, read_receipts
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Id, Time
 from trimaran.api.http.problem import Problem
@@ -22,11 +25,8 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import decode_message
-from trimaran.api.native.receipts import new_token, read_receipts
 from trimaran.api.native.receive import delivered
 from trimaran.api.native.settle import settle
-from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in

@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
 from trimaran.api.http.problem import SERVER, invalid, refused
 from trimaran.api.http.request import (
@@ -23,7 +24,6 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
-from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.filters.patterns import PatternError, split_pattern

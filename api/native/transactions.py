@@ -12,15 +12,15 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
+from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn
+from trimaran.api.gateway.receipts import read_receipts, stale_pairs
+from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit
+from trimaran.api.gateway.tracing import trace_of
 from trimaran.api.http.fields import Count, QueueName
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
-from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn
-from trimaran.api.native.receipts import read_receipts, stale_pairs
 from trimaran.api.native.send import SentMessageOut, encode_batch, sent_messages
 from trimaran.api.native.settle import AckIn, ExtendIn, NackIn, ack_of, check_nack, extend_of, nack_of
-from trimaran.api.native.submit import ENVELOPE_BYTES, submit
-from trimaran.api.native.tracing import trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.storage.limits import (
     CHUNK_MESSAGES_MAX,

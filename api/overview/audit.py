@@ -9,7 +9,7 @@ from aiohttp import web
 
 from trimaran.api.access.audit import AUDIT, TIMEOUT_MS
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.request import integer, respond
 from trimaran.api.http.times import timestamp

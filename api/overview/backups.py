@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 
 from aiohttp import web
 
+from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import continue_local_read
 from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.refusals import Refused

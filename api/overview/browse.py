@@ -10,13 +10,13 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.message_format import State
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.submit import query
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import State
-from trimaran.api.native.message_options import check_text
-from trimaran.api.native.submit import query
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
 from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.search import BrowseByState, MessageSummary

@@ -8,11 +8,11 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from trimaran.api.gateway.submit import read_local
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import choice, queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import read_local
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
 from trimaran.storage.operations.queues import GetQueue

@@ -7,10 +7,10 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, Route
 from trimaran.storage.operations.search import ListHolders, ListWaiting
 from trimaran.storage.rights import Right

@@ -18,8 +18,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.signing_keys import SIGNING_KEYS
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT, CONTEXT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
@@ -267,7 +266,7 @@ async def find_problems(request: web.Request) -> Problems:
         stuck = await visible_stuck_work(request, now_ms)
         backup_status = await read_backup_status(request)
         targets = await visible_targets(request)
-        signing_problems = await request.config_dict[SIGNING_KEYS].problems()
+        signing_problems = await request.config_dict[CONTEXT].signing_keys.problems()
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
     cluster_problems = request.config_dict[CLIENT].problems()

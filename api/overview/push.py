@@ -8,9 +8,9 @@ from functools import partial
 from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.native.submit import continue_local_read, router_of
+from trimaran.api.gateway.submit import continue_local_read, router_of
 from trimaran.api.overview.queue_table import Cached
-from trimaran.api.push.context import UNREADABLE, all_pages
+from trimaran.api.push.stored_targets import UNREADABLE, all_pages
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.levels import PUSH_LEVEL

@@ -13,7 +13,7 @@ from typing import Final, Generic, TypeVar
 
 from aiohttp import web
 
-from trimaran.api.native.submit import authorize_local_read, continue_local_read
+from trimaran.api.gateway.submit import authorize_local_read, continue_local_read
 from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice

@@ -13,13 +13,13 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.message_format import State
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.submit import authorize_local_read, continue_local_read
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name, integer, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import State
-from trimaran.api.native.message_options import check_text
-from trimaran.api.native.submit import authorize_local_read, continue_local_read
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import Queues, read_local, visible_queues

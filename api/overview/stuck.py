@@ -16,9 +16,9 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import continue_local_read
 from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import TABLES, Cached
 from trimaran.cluster.client.problems import Finding

@@ -1,1 +1,1 @@
-"""HTTP push: endpoints, the addresses that may be called, signed requests, and the routes that manage targets."""
+"""HTTP push: the pusher, which posts the messages of queues that have a target, and the endpoints that it may call."""

@@ -10,6 +10,8 @@ from typing import NamedTuple
 IpAddress = IPv4Address | IPv6Address
 Networks = tuple[IPv4Network | IPv6Network, ...]
 
+ALLOW_REMEDY = "Use another URL, or start every node with a --push-allow that covers it, such as public,10.2.0.0/16."
+
 
 def _networks(text: str) -> Networks:
     return tuple(map(ip_network, text.split()))

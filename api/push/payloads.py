@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Protocol
+
 import msgspec
 
+from trimaran.api.gateway.message_format import decode_message
+from trimaran.api.gateway.message_options import options_out
+from trimaran.api.gateway.tracing import TRACEPARENT, TRACESTATE, trace_attributes
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import decode_message
-from trimaran.api.native.message_options import options_out
-from trimaran.api.native.tracing import TRACEPARENT, TRACESTATE, trace_attributes
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.webhooks import signature_headers
 from trimaran.storage.block import StoredMessage
@@ -34,7 +37,23 @@ class Message(msgspec.Struct, frozen=True):
         return self.delivery.message_id + self.position
 
 
-def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) -> tuple[dict[str, str], bytes]:
+Payload = tuple[dict[str, str], bytes]
+"""The headers and the body of a request."""
+SnsEncoder = Callable[[str, Endpoint, Message], Payload]
+"""Builds the request for a message of the named queue. Signing takes a millisecond, so it is called in a thread."""
+
+
+class SnsFormat(Protocol):
+    """The requests to the endpoints of SNS subscriptions. `api.aws.sns.http_payloads` implements this."""
+
+    async def encoder(self) -> SnsEncoder:
+        """Return an encoder that signs with the current key. Raises `ClusterError`."""
+
+    def is_confirmation(self, message: Message) -> bool:
+        """Whether the message asks the endpoint to confirm its subscription."""
+
+
+def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) -> Payload:
     """Return the headers and the body of a signed request."""
     properties = decode_properties(message.stored.properties)
     if target.settings.format == "message":

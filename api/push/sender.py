@@ -15,6 +15,7 @@ from functools import partial
 from ipaddress import ip_address
 
 import aiohttp
+from aiohttp import web
 from aiohttp.http import HttpProcessingError
 from yarl import URL
 
@@ -152,3 +153,7 @@ def _result_of_error(error: Exception, timeout_s: float) -> Result:
         case aiohttp.ClientConnectionError() | OSError():
             return Result(Kind.FAILED, "the connection was closed before the response")
     return Result(Kind.FAILED, f"the response is not valid HTTP, or its headers exceed {READ_BYTES_MAX >> 10} KiB")
+
+
+SENDER = web.AppKey("push_sender", Sender)
+"""A gateway checks the URLs of new targets, and sends trial requests."""

@@ -13,12 +13,12 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
+from trimaran.api.gateway.submit import Submit, submit_with
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import parse
 from trimaran.api.native import send, settle
-from trimaran.api.native.submit import Submit, submit_with
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel

@@ -12,7 +12,8 @@ from aiohttp import web
 from trimaran.api.access.authentication import ACCESS_PROBLEMS, no_key, revoked
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
-from trimaran.api.access.submitter import CLIENT, Submitter
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem, to_problem

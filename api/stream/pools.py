@@ -22,14 +22,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from trimaran.api.gateway.message_format import unquote_json
+from trimaran.api.gateway.receipts import new_token
+from trimaran.api.gateway.submit import submit_with
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.encoder import encode_document
 from trimaran.api.http.memory_budget import Reservation, check_capacity
 from trimaran.api.http.problem import Problem, refused
-from trimaran.api.native.message_format import unquote_json
-from trimaran.api.native.receipts import new_token
 from trimaran.api.native.receive import delivered
-from trimaran.api.native.submit import submit_with
 from trimaran.api.stream.callers import Caller, retry_after_s
 from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.runtime.time_slices import time_slice

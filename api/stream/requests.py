@@ -6,12 +6,12 @@ import time
 from functools import partial
 from typing import Any
 
+from trimaran.api.gateway.submit import submit_with
+from trimaran.api.gateway.tracing import trace_attributes
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.request import JSON, check_existing_name, check_idempotency_key, parse, parse_large, too_large
 from trimaran.api.native import publish, send, settle
-from trimaran.api.native.submit import submit_with
-from trimaran.api.native.tracing import trace_attributes
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel

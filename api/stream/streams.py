@@ -12,7 +12,7 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import no_key
 from trimaran.api.access.rights import Grant
-from trimaran.api.access.submitter import CLIENT
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import reservation_of

@@ -9,12 +9,12 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.receipts import read_receipt
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, choice, integer, path_number, queue_name, read, respond
-from trimaran.api.native.message_options import check_text
-from trimaran.api.native.receipts import read_receipt
-from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route, in_query
 from trimaran.api.workflows.state import PATH, START, START_MAX, FailedStepOut, Next, failed_step, find_authorized
 from trimaran.cluster.client.reply import Reply

@@ -11,12 +11,12 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
+from trimaran.api.gateway.submit import submit, submitter_of
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import submit, submitter_of
 from trimaran.api.openapi.route import KEY, Route, in_query
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID, CancelWorkflow

@@ -9,13 +9,13 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
+from trimaran.api.gateway.message_options import check_text, read_runs
+from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit
+from trimaran.api.gateway.tracing import attach_trace, trace_of
 from trimaran.api.http.fields import Count, QueueName, describe, text
 from trimaran.api.http.problem import Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, queue_name, read_either, respond, too_large
-from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
-from trimaran.api.native.message_options import check_text, read_runs
-from trimaran.api.native.submit import ENVELOPE_BYTES, submit
-from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.api.workflows.state import PATH, workflow_id
 from trimaran.cluster.runtime.time_slices import time_slice

@@ -27,7 +27,7 @@ MARKER = -1
 LOCAL_READ_TIMEOUT_MS, READ_TIMEOUT_MS = 1000, 10_000
 
 Submit = Callable[..., Awaitable[Reply[Settled]]]
-"""`api.native.submit.Submit`, which adds the request's Idempotency-Key, and raises an error for a refusal."""
+"""`api.gateway.submit.Submit`, which adds the request's Idempotency-Key, and raises an error for a refusal."""
 
 
 class PieceSubmitter:

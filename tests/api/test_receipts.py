@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from trimaran.api.native.receipts import read_receipt, read_receipts, receipt
+from trimaran.api.gateway.receipts import read_receipt, read_receipts, receipt
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.settle import Claim
 

@@ -32,7 +32,7 @@ from trimaran.api.aws.protocols import SNS
 from trimaran.api.aws.query import FORM_BYTES_MAX
 from trimaran.api.aws.sns import actions as sns
 from trimaran.api.aws.sqs.message_format import MESSAGE_BYTES_MAX
-from trimaran.api.native.receipts import receipt
+from trimaran.api.gateway.receipts import receipt
 from trimaran.storage.operations.aws import GetAwsState
 from trimaran.storage.operations.send import Send
 

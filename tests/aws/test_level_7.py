@@ -9,8 +9,8 @@ import pytest
 
 from tests.api.fake_client import START_MS, FakeClient, gateway
 from tests.aws.callers import NEWS, Aws, Caller, send
-from trimaran.api.aws import shared_state
-from trimaran.api.aws.sqs.message_ids import SWITCH_DELAY_MS
+from trimaran.api.gateway import context
+from trimaran.api.gateway.message_ids import SWITCH_DELAY_MS
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage import keys, records
 from trimaran.storage.database.memory_store import MemoryStore
@@ -76,7 +76,7 @@ async def test_permissions_fall_back_to_unconditional_edits_at_level_7(aws):
 
 
 async def test_message_ids_survive_the_upgrade_and_switch_format_after_a_delay(aws, monkeypatch):
-    monkeypatch.setattr(shared_state, "RECHECK_S", 0)
+    monkeypatch.setattr(context, "RECHECK_S", 0)
     client = aws.sqs.gateway.client
     ids = [(await send(aws.sqs))["MessageId"]]
     assert ids == ["018bcfe5-6800-4d13-8000-000000000001"], "the id that release 0.1.0 gives this message"
@@ -89,7 +89,7 @@ async def test_message_ids_survive_the_upgrade_and_switch_format_after_a_delay(a
 
 
 async def test_message_id_format_is_not_queried_for_every_request(aws, monkeypatch):
-    monkeypatch.setattr(shared_state, "RECHECK_S", 3600)
+    monkeypatch.setattr(context, "RECHECK_S", 3600)
     for _ in range(3):
         await send(aws.sqs)
     assert aws.sqs.gateway.client.refused == [GetAwsState()]

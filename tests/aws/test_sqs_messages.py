@@ -15,9 +15,9 @@ from trimaran.api.aws.digests import md5_of_body
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.query import render
 from trimaran.api.aws.sqs.message_format import encode_message, is_legal, read_selection, to_sqs_message
-from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.shapes import AttributeValue, Message, ReceiveMessage, SendMessage
 from trimaran.api.aws.sqs.shapes import Received as ReceivedShape
+from trimaran.api.gateway.message_ids import MessageIds
 from trimaran.storage.block import StoredMessage, encode_block, messages_in
 from trimaran.storage.properties import Properties, encode_properties
 

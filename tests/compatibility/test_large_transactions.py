@@ -6,7 +6,7 @@ import pytest
 
 from tests.api.conftest import node
 from tests.api.validated_requests import MSGPACK, ask
-from trimaran.api.native.receipts import new_token, receipt_prefix
+from trimaran.api.gateway.receipts import new_token, receipt_prefix
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, TRANSACTION_CLAIMS_MAX, TRANSACTION_NACKS_MAX
 
 __all__ = ["node"]

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings, strategies
 
-from trimaran.api.native.message_format import MessageIn
+from trimaran.api.gateway.message_format import MessageIn
+from trimaran.api.native.push_formats import PushTargetIn
 from trimaran.api.native.quotas import QuotaIn
 from trimaran.api.native.schedules import ScheduleIn
 from trimaran.api.native.topics import SubscriptionIn, TopicIn
-from trimaran.api.push.formats import PushTargetIn
 from trimaran.cli.definitions.lines import KeyLines
 from trimaran.cli.definitions.resources import DEFAULTS, NESTED_DEFAULTS
 from trimaran.cli.definitions.writer import assignment

@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from tests.outbox.shop import bodies, only_postgres, only_sqlite, stored
-from trimaran.api.native.message_format import ATTRIBUTES_MAX
+from trimaran.api.gateway.message_format import ATTRIBUTES_MAX
 from trimaran.outbox import AsyncOutboxJob, OutboxJob, Relay, rows
 from trimaran.outbox.sqlalchemy import AsyncOutbox, Outbox
 from trimaran.storage import limits

@@ -11,12 +11,14 @@ from tests.aws.callers import Caller
 from tests.processes.nodes import eventually
 from tests.push.receiver import receiver
 from trimaran.api.access.sealing import SealFile, make
-from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.app import HttpServer
-from trimaran.api.aws.shared_state import SharedState
+from trimaran.api.aws.sns.http_payloads import SnsPayloads
+from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.push.context import PushContext
-from trimaran.api.pusher import breaker, consumer, pusher
+from trimaran.api.push import breaker, consumer, pusher
+from trimaran.api.push.allow_list import AllowList
+from trimaran.api.push.own_ports import OwnPorts
+from trimaran.api.push.sender import Sender
 from trimaran.testing.node import _Router, _Shard
 
 __all__ = ["always_read"]
@@ -32,15 +34,15 @@ class PushNode:
         self.sns, self.sqs = Caller(self, in_json=False, service="sns"), Caller(self, in_json=True)
 
     def start_pusher(self, allow="loopback", public_url=""):
-        self.context = PushContext(self.router, SealFile(self.seal_key), allow, 10_000)
-        keys = SigningKeys(self.router, self.context.seal_file, 10_000)
-        self.pusher = pusher.Pusher(SharedState(self.context, keys), public_url)
+        context = GatewayContext(self.router, SealFile(self.seal_key), 10_000)
+        self.sender = Sender(AllowList.parse(allow), OwnPorts(self.router))
+        self.pusher = pusher.Pusher(context, self.sender, SnsPayloads(context.signing_keys, public_url))
         self.following = asyncio.create_task(self.pusher.run())
 
     async def stop_pusher(self, grace_s=0):
         self.following.cancel()
         await self.pusher.close(grace_s)
-        await self.context.sender.close()
+        await self.sender.close()
 
     async def restart_pusher(self, **options):
         await self.stop_pusher()

@@ -2,8 +2,8 @@
 
 import pytest
 
+from trimaran.api.push.breaker import Breaker
 from trimaran.api.push.responses import Kind, Result, result_of
-from trimaran.api.pusher.breaker import Breaker
 from trimaran.storage.records.push import Health
 
 NO_CONNECTION = Result(Kind.UNREACHABLE, "cannot connect")

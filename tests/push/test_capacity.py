@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from trimaran.api.pusher.capacity import RESERVED_BYTES, Capacity, Share
+from trimaran.api.push.capacity import RESERVED_BYTES, Capacity, Share
 
 
 async def reserving(capacity, share, wanted=500):

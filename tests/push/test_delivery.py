@@ -9,10 +9,10 @@ from standardwebhooks import Webhook
 
 from tests.push.receiver import hang, receiver
 from trimaran.api.access.sealing import make
+from trimaran.api.push import breaker, consumer
 from trimaran.api.push.allow_list import Refusal
-from trimaran.api.push.context import UNREADABLE
-from trimaran.api.pusher import breaker, consumer
-from trimaran.api.pusher.capacity import Capacity
+from trimaran.api.push.capacity import Capacity
+from trimaran.api.push.stored_targets import UNREADABLE
 
 TEXT = "text/plain; charset=utf-8"
 TRACE = f"00-{'a' * 32}-{'b' * 16}-01"

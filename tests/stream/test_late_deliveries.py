@@ -7,7 +7,7 @@ import pytest
 from tests.api.validated_requests import ask, send
 from tests.aws.callers import Caller
 from tests.stream.peer import bodies, connect
-from trimaran.api.access import submitter
+from trimaran.api.gateway import submitter
 from trimaran.api.http import late_deliveries
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.settle import Ack, Claim

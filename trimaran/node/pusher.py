@@ -12,10 +12,12 @@ import structlog
 import uvloop
 
 from trimaran.api.access.sealing import SealFile
-from trimaran.api.access.signing_keys import SigningKeys
-from trimaran.api.aws.shared_state import SharedState
-from trimaran.api.push.context import PushContext
-from trimaran.api.pusher.pusher import Pusher
+from trimaran.api.aws.sns.http_payloads import SnsPayloads
+from trimaran.api.gateway.context import GatewayContext
+from trimaran.api.push.allow_list import AllowList
+from trimaran.api.push.own_ports import OwnPorts
+from trimaran.api.push.pusher import Pusher
+from trimaran.api.push.sender import Sender
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.runtime.kill_timer import kill_when_frozen
@@ -49,15 +51,16 @@ async def run(config: Config, process: GatewayConfig) -> None:
     router = ShardRouter(config.node, f"unix:{process.socket}", None if files is None else Tls(files, config.node))
     await router.start()
     seal_file = SealFile(None if process.unsealed else seal_key(config))
-    context = PushContext(router, seal_file, config.push_allow, timeout_ms)
-    pusher = Pusher(SharedState(context, SigningKeys(router, seal_file, timeout_ms)), config.public_url)
+    context = GatewayContext(router, seal_file, timeout_ms)
+    sender = Sender(AllowList.parse(config.push_allow), OwnPorts(router))
+    pusher = Pusher(context, sender, SnsPayloads(context.signing_keys, config.public_url))
     tasks = [forever(pusher.run()), forever(kill_when_frozen(FROZEN_S))]
     _log.info("pusher started", push_allow=config.push_allow, descriptors=raise_descriptor_limit(DESCRIPTORS))
     await stopped.wait()
     for task in tasks:
         task.cancel()
     await pusher.close(grace_s=timeout_ms / 2000)
-    await context.sender.close()
+    await sender.close()
     await router.close()
     _log.info("pusher stopped")
 

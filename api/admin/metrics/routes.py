@@ -15,10 +15,10 @@ from prometheus_client.registry import Collector
 
 from trimaran.api.admin.metrics.node import node_metrics
 from trimaran.api.admin.metrics.scrape import TIMEOUT_MS, Scrape, read_scrape
+from trimaran.api.gateway.submit import authorize_local_read
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER
-from trimaran.api.native.submit import authorize_local_read
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter

@@ -16,9 +16,9 @@ from aiohttp import web
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.admin.shards.formats import ShardChangeOut
 from trimaran.api.admin.shards.view import describe_change
+from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.native.submit import router_of
 from trimaran.api.overview.problems import Problems, find_problems, without_queues
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError

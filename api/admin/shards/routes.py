@@ -20,9 +20,9 @@ from trimaran.api.admin.shards.formats import (
     ShardTasksIn,
 )
 from trimaran.api.admin.shards.view import describe_change, read_shards
+from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.problem import Problem, refused
 from trimaran.api.http.request import SETTINGS, integer, read, respond
-from trimaran.api.native.submit import router_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.router import ShardRouter

@@ -18,10 +18,11 @@ from trimaran.api.aws.errors import sns
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import refused
 from trimaran.api.aws.sns.checks import invalid, is_token, topic_of_arn
+from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.http.times import timestamp
-from trimaran.api.push.context import CHANGE_ATTEMPTS, PushContext
 from trimaran.api.push.endpoints import Endpoint, open_endpoint
 from trimaran.api.push.payloads import Message
+from trimaran.api.push.stored_targets import CHANGE_ATTEMPTS
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.push.commands import ConfirmHttpSubscription
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -61,7 +62,7 @@ def token_for(endpoint: Endpoint, subscription: str, expires_ms: int) -> str:
     return claim + hmac.digest(endpoint.secret.encode(), claim.encode(), "sha256").hex()
 
 
-async def confirm(context: PushContext, request: shapes.ConfirmSubscription) -> shapes.SubscriptionArn:
+async def confirm(context: GatewayContext, request: shapes.ConfirmSubscription) -> shapes.SubscriptionArn:
     """Confirm a subscription. The token is the only credential for this. Raises `AwsError` and `ClusterError`."""
     topic, parts = topic_of_arn(request.topic_arn), _TOKEN.fullmatch(request.token)
     if parts is None:

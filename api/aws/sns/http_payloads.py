@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from trimaran.api.access.signing import Signer
+from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.aws.sns import confirmations
 from trimaran.api.aws.sns.notifications import Signing, encode_notification
 from trimaran.api.push.endpoints import Endpoint
-from trimaran.api.push.payloads import Message
+from trimaran.api.push.payloads import Message, Payload, SnsEncoder
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.subscription_queues import topic_and_subscription
 
@@ -19,10 +21,21 @@ DOTNET_FRAGMENT = "#dotnet"
 """The end of the URL of an endpoint that parses with the .NET SDK. Any tool can set it, and it is never sent."""
 
 
-def sns_payload(
-    queue: str, endpoint: Endpoint, message: Message, signer: Signer, public_url: str
-) -> tuple[dict[str, str], bytes]:
-    """Return the headers and the body of a request. Signing takes a millisecond, so call this in a thread."""
+class SnsPayloads:
+    """The pusher's `SnsFormat`."""
+
+    def __init__(self, signing_keys: SigningKeys, public_url: str) -> None:
+        self._signing_keys = signing_keys
+        self._public_url = public_url
+
+    async def encoder(self) -> SnsEncoder:
+        """Return an encoder that signs with the current key. Raises `ClusterError`."""
+        return partial(_payload, await self._signing_keys.signer(), self._public_url)
+
+    is_confirmation = staticmethod(confirmations.is_confirmation)
+
+
+def _payload(signer: Signer, public_url: str, queue: str, endpoint: Endpoint, message: Message) -> Payload:
     assert endpoint.sns is not None
     (_, name), arn = topic_and_subscription(queue), endpoint.sns.topic_arn
     headers = {

@@ -22,8 +22,9 @@ from trimaran.api.aws.sns.subscription_attributes import (
     with_attributes,
 )
 from trimaran.api.aws.sns.topic_attributes import signature_version
-from trimaran.api.push.context import ALLOW_REMEDY, CHANGE_ATTEMPTS, UNREADABLE, all_pages
+from trimaran.api.push.allow_list import ALLOW_REMEDY
 from trimaran.api.push.endpoints import Endpoint, SnsDetails, open_endpoint, parse_url, seal_endpoint
+from trimaran.api.push.stored_targets import CHANGE_ATTEMPTS, UNREADABLE, all_pages
 from trimaran.api.push.webhooks import new_secret
 from trimaran.storage.operations.push.commands import PutHttpSubscription, ResumePushTarget
 from trimaran.storage.operations.push.queries import GetPushTarget, ListHttpSubscriptions, PushTargetList
@@ -41,10 +42,10 @@ async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes
     """Create a subscription unless it exists, and ask a pending one's endpoint to confirm it. Raises `AwsError`."""
     topic, name = topic_and_subscription(queue)
     call.require(Need(Right.MANAGE, topic))
-    if (refusal := await call.shared.push.sender.check_url(parse_url(url))) is not None:
+    if (refusal := await call.push_sender.check_url(parse_url(url))) is not None:
         raise invalid(f"Endpoint Reason: {refusal.value}. {ALLOW_REMEDY}")
     target = await _find_target(call, queue)
-    if target is None or open_endpoint(call.shared.push.seal_file, target) is None:
+    if target is None or open_endpoint(call.context.seal_file, target) is None:
         target = await change(
             call, queue, attributes, Endpoint(url, new_secret(), sns=SnsDetails(topic_arn, call.base()))
         )
@@ -72,7 +73,7 @@ async def change(call: Call, queue: str, attributes: dict[str, str], new: Endpoi
 
 
 async def _operation(call: Call, queue: str, attributes: dict[str, str], new: Endpoint | None) -> PutHttpSubscription:
-    (topic, name), seal_file = topic_and_subscription(queue), call.shared.push.seal_file
+    (topic, name), seal_file = topic_and_subscription(queue), call.context.seal_file
     target = await _find_target(call, queue)
     endpoint = (open_endpoint(seal_file, target) if target else None) or new
     if endpoint is None or endpoint.sns is None:
@@ -101,7 +102,7 @@ async def apply_topic_policy(call: Call, topic: str) -> None:
     call = dataclasses.replace(call, submit=call.submit_unmetered)
     for target in await targets_of(call, topic):
         try:
-            if open_endpoint(call.shared.push.seal_file, target) is not None:
+            if open_endpoint(call.context.seal_file, target) is not None:
                 await change(call, target.queue, {})
         except AwsError as error:
             if error.shape != "NotFoundException":
@@ -122,7 +123,7 @@ async def describe(call: Call, queue: str) -> dict[str, str]:
     """Return the attributes in which a subscription differs from that of a queue. Raises `AwsError`."""
     if (target := await _find_target(call, queue)) is None:
         raise no_subscription()
-    endpoint, url = open_endpoint(call.shared.push.seal_file, target), visible_url(call, target)
+    endpoint, url = open_endpoint(call.context.seal_file, target), visible_url(call, target)
     own_policy = endpoint.sns.delivery_policy if endpoint and endpoint.sns else ""
     topic = await find_topic(call, topic_and_subscription(queue)[0])
     return {
@@ -139,7 +140,7 @@ async def describe(call: Call, queue: str) -> dict[str, str]:
 
 def visible_url(call: Call, target: PushTarget) -> str:
     """Return the endpoint's URL. Its path may hold a secret, so only the topic's managers see more than its host."""
-    if (endpoint := open_endpoint(call.shared.push.seal_file, target)) is None:
+    if (endpoint := open_endpoint(call.context.seal_file, target)) is None:
         return ""
     with suppress(AwsError):
         call.require(Need(Right.MANAGE, target.queue))

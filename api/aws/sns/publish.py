@@ -24,7 +24,7 @@ from trimaran.api.aws.sns.calls import no_dedup_id, refused
 from trimaran.api.aws.sns.checks import TopicMessage, check_publish, check_publish_batch, check_size
 from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
-from trimaran.api.aws.sqs.message_ids import MessageIds
+from trimaran.api.gateway.message_ids import MessageIds
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import SNS_LEVEL
 from trimaran.storage.operations import refusals
@@ -86,8 +86,8 @@ async def _publish_all(
     topic = info.topic
     if is_fifo(topic):
         messages = _with_dedup_ids(info, messages)
-    numbering = await call.shared.message_ids() if is_fifo(topic) else None
-    version = signature_version(info.labels) if call.shared.level >= SNS_LEVEL else 0
+    numbering = await call.context.message_ids() if is_fifo(topic) else None
+    version = signature_version(info.labels) if call.context.level >= SNS_LEVEL else 0
     ids = dict(zip(messages, _message_ids(call, topic, messages), strict=True))
     pending, arn = list(messages), location.topic_arn(topic)
     while pending:

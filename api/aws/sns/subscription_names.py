@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from trimaran.api.aws.names import subscription_name
-from trimaran.api.push.context import PushContext
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.topics import GetRoutes, ListSubscriptions, MessageRoutes, SubscriptionList
 
 KNOWN_MAX = 10_000
@@ -18,8 +18,8 @@ TIMEOUT_MS = 1000
 class SubscriptionNames:
     """Derives the name for a subscribed queue. For any other queue, it reads the message's routing record."""
 
-    def __init__(self, push: PushContext) -> None:
-        self._client = push.router
+    def __init__(self, router: ShardRouter) -> None:
+        self._client = router
         self._known: set[str] = set()
         """Derived names that were found to exist."""
 

@@ -94,7 +94,7 @@ async def unsubscribe(call: Call, request: shapes.Unsubscribe) -> None:
 
 async def confirm_subscription(call: Call, request: shapes.ConfirmSubscription) -> shapes.SubscriptionArn:
     """Confirm the subscription of an HTTP endpoint."""
-    return await confirm(call.shared.push, request)
+    return await confirm(call.context, request)
 
 
 # --- attributes -------------------------------------------------------------------------------------------------------

@@ -115,7 +115,7 @@ async def _update_settings(call: Call, name: str, update: Callable[[QueueSetting
     for left in reversed(range(_UPDATE_ATTEMPTS)):
         found = await _get(call, name)
         settings = await update(found.settings)
-        retroactive = settings.fifo and call.shared.level >= RETROACTIVE_DELAY_LEVEL
+        retroactive = settings.fifo and call.context.level >= RETROACTIVE_DELAY_LEVEL
         reply = await call.submit(PutQueue(name, settings, instead_of=found.settings, retroactive_delay=retroactive))
         if not isinstance(reply.outcome, Refused):
             return

@@ -20,10 +20,10 @@ from trimaran.api.aws.sqs.message_format import (
     to_sqs_message,
     with_sequence_number,
 )
-from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.queue_attributes import INTEGERS, check_visibility
+from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.api.gateway.receipts import new_token, receipt
 from trimaran.api.http.decoder import INLINE_BYTES
-from trimaran.api.native.receipts import new_token, receipt
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.receive import Delivery, MessageMetadata, Receive, Received
 from trimaran.storage.properties import decode_properties
@@ -56,7 +56,7 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
         idempotency_key = IdempotencyKey(f"{queue}\n{request.receive_request_attempt_id}")
     lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # 0 selects the queue's default
     operation = Receive(queue, max_messages or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
-    ids = await call.shared.message_ids()
+    ids = await call.context.message_ids()
     outcome, block = await call.do(operation, idempotency_key=idempotency_key)
     if idempotency_key is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.
@@ -108,7 +108,7 @@ async def _to_sqs_messages(
                 await asyncio.sleep(0)  # hashing a large message is slow, so let other tasks run
             system = shared
             if shared and is_fifo(queue):
-                system = shared | {"SequenceNumber": str(ids.queue_sequence(queue, message_id, delivery.sent_ms))}
+                system = shared | {"SequenceNumber": ids.queue_sequence(message_id, delivery.sent_ms)}
                 if "MessageDeduplicationId" not in shared:  # content-based deduplication
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
             sqs_id = ids.of_delivery(queue, delivery, position)

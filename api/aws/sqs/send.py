@@ -37,7 +37,7 @@ async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
     options = _options(queue, request)
     message = encode_message(request, call.trace)
     operation = Send(queue, 1, [] if options == _PLAIN else [Run(1, options)], _counted_sizes([message]))
-    ids = await call.shared.message_ids()
+    ids = await call.context.message_ids()
     sent = (await call.do(operation, encode_block([message[:2]]), call.idempotency_key(queue))).outcome
     message_id, sent_ms = next(_ids_and_times(sent))
     return shapes.Sent(
@@ -45,7 +45,7 @@ async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
         md5_of_body=message.md5_of_body,
         md5_of_attributes=message.md5_of_attributes,
         md5_of_system_attributes=message.md5_of_system_attributes,
-        sequence_number=ids.queue_sequence(queue, message_id, sent_ms),
+        sequence_number=ids.queue_sequence(message_id, sent_ms) if is_fifo(queue) else None,
     )
 
 
@@ -108,7 +108,7 @@ async def send_message_batch(call: Call, request: shapes.SendMessageBatch) -> sh
             messages[entry.id] = encode_message(entry, call.trace), _options(queue, entry)
         except AwsError as error:
             failures.append(failed(entry.id, error))
-    ids = await call.shared.message_ids()
+    ids = await call.context.message_ids()
     done = await _send_all(call, queue, messages, failures)
     successful = [
         shapes.SentEntry(
@@ -117,7 +117,7 @@ async def send_message_batch(call: Call, request: shapes.SendMessageBatch) -> sh
             md5_of_body=messages[entry_id][0].md5_of_body,
             md5_of_attributes=messages[entry_id][0].md5_of_attributes,
             md5_of_system_attributes=messages[entry_id][0].md5_of_system_attributes,
-            sequence_number=ids.queue_sequence(queue, message_id, sent_ms),
+            sequence_number=ids.queue_sequence(message_id, sent_ms) if is_fifo(queue) else None,
         )
         for entry_id, (message_id, sent_ms) in done.items()
     ]

@@ -10,7 +10,7 @@ from trimaran.api.aws.names import is_fifo, queue_of_url
 from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
-from trimaran.api.native.receipts import read_receipt, read_receipts, stale_pairs
+from trimaran.api.gateway.receipts import read_receipt, read_receipts, stale_pairs
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.messages import GetMessage
 from trimaran.storage.operations.queues import GetQueue

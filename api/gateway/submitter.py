@@ -11,21 +11,20 @@ import hashlib
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 from aiohttp import web
 
 from trimaran.api.access.audit import with_details
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import Grant
+from trimaran.api.access.rights import AccessErrors, Grant
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.late_deliveries import LEASE_S_MIN, replace_if_expired
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
@@ -34,17 +33,8 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.rights import Need
 
-CLIENT = web.AppKey("client", ShardRouter)
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _O = TypeVar("_O", bound=Operation)
-
-
-class AccessErrors(NamedTuple):
-    """A protocol's errors for a missing right, an exceeded rate quota, and a key that was revoked during a wait."""
-
-    forbidden: Callable[[Grant, Need], Exception]
-    too_many: Callable[[Excess], Exception]
-    revoked: Callable[[], Exception]
 
 
 class IdempotencyKey(Protocol):

@@ -11,11 +11,11 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_options import Delay, OptionsIn, OptionsOut, Priority, options_out
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_options import Delay, OptionsIn, OptionsOut, Priority, options_out
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.fields import nesting, without_escapes

@@ -12,13 +12,11 @@ from msgspec.structs import replace
 
 from trimaran.api.access.audit import add_details
 from trimaran.api.access.sealing import SealError
+from trimaran.api.gateway.context import CONTEXT
+from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.problem import SERVER, Problem, invalid, refused
 from trimaran.api.http.request import SETTINGS, integer, queue_name, read, respond
-from trimaran.api.native.submit import query, submit
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
-from trimaran.api.push.context import ALLOW_REMEDY, CHANGE_ATTEMPTS, PUSH, UNREADABLE
-from trimaran.api.push.endpoints import Endpoint, check_headers, open_endpoint, parse_url, seal_endpoint
-from trimaran.api.push.formats import (
+from trimaran.api.native.push_formats import (
     PushTargetIn,
     PushTargetOut,
     PushTargetsOut,
@@ -27,9 +25,13 @@ from trimaran.api.push.formats import (
     SecretRotationIn,
     target_out,
 )
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
+from trimaran.api.push.allow_list import ALLOW_REMEDY
+from trimaran.api.push.endpoints import Endpoint, check_headers, open_endpoint, parse_url, seal_endpoint
 from trimaran.api.push.payloads import Message, webhook_payload
 from trimaran.api.push.responses import Kind
-from trimaran.api.push.sender import Destination
+from trimaran.api.push.sender import SENDER, Destination
+from trimaran.api.push.stored_targets import CHANGE_ATTEMPTS, UNREADABLE
 from trimaran.api.push.webhooks import is_secret, new_secret
 from trimaran.cluster.audit import Detail
 from trimaran.storage.block import StoredMessage
@@ -121,15 +123,19 @@ async def delete_push_target(request: web.Request) -> web.Response:
 async def test_push_target(request: web.Request) -> web.Response:
     """Send one signed trial request from this node. It has the message id 0, and does not affect the queue."""
     body = (await read(request, PushTrialIn)).body.encode()
-    context, target = request.config_dict[PUSH], (await submit(request, GetPushTarget(_name(request)))).outcome.target
+    target = (await submit(request, GetPushTarget(_name(request)))).outcome.target
     endpoint = _readable(request, target)
     await _check_url(request, endpoint.url)
     delivery = Delivery(0, 1, 1, time.time_ns() // 1_000_000)
     message = Message(delivery, 0, StoredMessage(memoryview(body), len(body)), str(uuid.uuid4()))
     began_s, timeout_s = time.monotonic(), min(target.settings.timeout_ms, TRIAL_TIMEOUT_MS_MAX) / 1000
-    result = await context.sender.post(Destination(endpoint), *webhook_payload(target, endpoint, message), timeout_s)
+    result = await request.config_dict[SENDER].post(
+        Destination(endpoint), *webhook_payload(target, endpoint, message), timeout_s
+    )
     duration_ms, is_delivered = round(1000 * (time.monotonic() - began_s)), result.kind is Kind.DELIVERED
-    return respond(request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, context.router.node))
+    return respond(
+        request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, router_of(request).node)
+    )
 
 
 def _shown(request: web.Request, target: PushTarget) -> PushTargetOut:
@@ -176,7 +182,7 @@ async def _check_url(request: web.Request, text: str) -> None:
         raise invalid("$.url", str(error), "Give a URL such as https://app.example/hooks/mail.") from None
     if url.password == "****":
         raise invalid("$.url", "its password is masked", "Give the password, or omit the URL to keep it.")
-    if (refusal := await request.config_dict[PUSH].sender.check_url(url)) is not None:
+    if (refusal := await request.config_dict[SENDER].check_url(url)) is not None:
         raise Problem(409, "push-not-allowed", "This URL may not be called", f"{refusal.value}.", remedy=ALLOW_REMEDY)
 
 
@@ -186,7 +192,7 @@ def _check_secret(secret: str | UnsetType) -> None:
 
 
 def _open(request: web.Request, target: PushTarget) -> Endpoint | None:
-    return open_endpoint(request.config_dict[PUSH].seal_file, target)
+    return open_endpoint(request.config_dict[CONTEXT].seal_file, target)
 
 
 def _readable(request: web.Request, target: PushTarget) -> Endpoint:
@@ -218,7 +224,7 @@ async def _change(
         old = await _find(request, name)
         endpoint, settings = edit(old)
         try:
-            settings = replace(settings, endpoint=seal_endpoint(request.config_dict[PUSH].seal_file, name, endpoint))
+            settings = replace(settings, endpoint=seal_endpoint(request.config_dict[CONTEXT].seal_file, name, endpoint))
             put = (
                 await submit(request, PutPushTarget(name, settings, old.version if old else 0, keeps_health))
             ).outcome

@@ -12,16 +12,15 @@ import time
 from collections import Counter
 from contextlib import suppress
 
-from trimaran.api.aws.shared_state import SharedState
-from trimaran.api.aws.sns.confirmations import is_confirmation
-from trimaran.api.aws.sqs.message_ids import MessageIds
-from trimaran.api.native.receipts import new_token
+from trimaran.api.gateway.context import GatewayContext
+from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.api.gateway.receipts import new_token
+from trimaran.api.push.capacity import COPIES, RECEIVE_BYTES, RESERVED_BYTES, Capacity, Share
 from trimaran.api.push.payloads import Message
 from trimaran.api.push.responses import Kind, Result
-from trimaran.api.push.sender import Destination
-from trimaran.api.pusher.capacity import COPIES, RECEIVE_BYTES, RESERVED_BYTES, Capacity, Share
-from trimaran.api.pusher.settler import Settler
-from trimaran.api.pusher.target import Target
+from trimaran.api.push.sender import Destination, Sender
+from trimaran.api.push.settler import Settler
+from trimaran.api.push.target import Target
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.receive import Receive, Received
@@ -43,11 +42,11 @@ UNCONFIRMED_DELAY_MS = 60_000
 class Consumer:
     """Delivers a queue's messages until it is stopped."""
 
-    def __init__(self, shared: SharedState, capacity: Capacity, target: Target) -> None:
-        self._shared, self._context, self._capacity, self._share = shared, shared.push, capacity, Share()
+    def __init__(self, context: GatewayContext, sender: Sender, capacity: Capacity, target: Target) -> None:
+        self._context, self._sender, self._capacity, self._share = context, sender, capacity, Share()
         self.target = target
         self._tasks = asyncio.TaskGroup()
-        self._settler = Settler(shared.push, target.record.queue, self._tasks)
+        self._settler = Settler(context, target.record.queue, self._tasks)
         self._requests: set[asyncio.Task[None]] = set()
         self._in_flight = Counter[str]()
         """By URL, so that the hanging requests to a replaced one do not delay its successor."""
@@ -121,7 +120,7 @@ class Consumer:
 
     async def _drain(self, target: Target, destination: Destination) -> bool:
         """Take messages while there are more than slots. Return whether there were any."""
-        has_taken, ids = False, await self._shared.message_ids()
+        has_taken, ids = False, await self._context.message_ids()
         while True:
             wanted = await self._wait_for_slots(target)
             await target.load_signer(destination)
@@ -180,7 +179,7 @@ class Consumer:
                 self._settler.nack(token, message.id, 0, "no request was sent", is_attempt=False)
                 return
             deadline_s = now_s + timeout_s
-            result = await self._context.sender.post(destination, headers, body, timeout_s)
+            result = await self._sender.post(destination, headers, body, timeout_s)
             self._settle(target, token, message, result, is_probe)
         except asyncio.CancelledError:
             delay_ms = max(0, round(1000 * (deadline_s - time.monotonic())))  # the endpoint may still be working
@@ -197,7 +196,7 @@ class Consumer:
 
     def _is_withheld(self, target: Target, token: int, message: Message) -> bool:
         """Settle an obsolete confirmation, or a message that was sent or redriven to a pending subscription's queue."""
-        if target.record.is_pending == is_confirmation(message):
+        if target.record.is_pending == target.sns.is_confirmation(message):
             return False
         if target.record.is_pending:
             self._settler.nack(

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from aiohttp import web
 from msgspec import UNSET
 
-from trimaran.api.native.message_format import ATTRIBUTES_MAX, MessageIn, PackedMessageIn
+from trimaran.api.gateway.message_format import ATTRIBUTES_MAX, MessageIn, PackedMessageIn
 
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 TRACEPARENT_FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}", re.ASCII)

@@ -1,14 +1,16 @@
-"""A gateway's cache of the replicated values that SQS and SNS need."""
+"""The objects that all protocols of a gateway share. A pusher process has a context of its own."""
 
 from __future__ import annotations
 
 import math
 import time
 
+from aiohttp import web
+
+from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.signing_keys import SigningKeys
-from trimaran.api.aws.sns.subscription_names import SubscriptionNames
-from trimaran.api.aws.sqs.message_ids import MessageIds
-from trimaran.api.push.context import PushContext
+from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.levels import SEQUENCE_NUMBERS_LEVEL
 from trimaran.storage.operations.aws import AwsState, AwsStateWithSequences, GetAwsState
 
@@ -16,20 +18,26 @@ RECHECK_S = 10.0
 """Interval between queries while the cluster is at level 7. It must be well below `message_ids.SWITCH_DELAY_MS`."""
 
 
-class SharedState:
-    """Fetches the shared values on first use. These queries are the gateway's own, so no access key is checked."""
+class GatewayContext:
+    """The router, the seal key, and the cached replicated values of one process.
 
-    def __init__(self, push: PushContext, signing_keys: SigningKeys) -> None:
-        self._client, self._timeout_ms = push.router, push.timeout_ms
-        self._ids, self._ids_expire_s = MessageIds(None), -math.inf
+    The values are fetched on first use. These queries are the process's own, so no access key is checked.
+    """
+
+    def __init__(self, router: ShardRouter, seal_file: SealFile, timeout_ms: int) -> None:
+        """`timeout_ms` is the timeout for requests to the cluster."""
+        self.router = router
+        self.seal_file = seal_file
+        self.timeout_ms = timeout_ms
+        self.signing_keys = SigningKeys(router, seal_file, timeout_ms)
+        self._ids = MessageIds(None)
+        self._ids_expire_s = -math.inf
         self._awaits_sequences = False
-        self.subscription_names = SubscriptionNames(push)
-        self.push, self.signing_keys = push, signing_keys
 
     @property
     def level(self) -> int:
-        """The cluster's level, as last reported to this gateway."""
-        return self._client.status().level
+        """The cluster's level, as last reported to this process."""
+        return self.router.status().level
 
     async def message_ids(self) -> MessageIds:
         """Return the id format for a send or receive that is about to be submitted. Raises `ClusterError`."""
@@ -47,5 +55,10 @@ class SharedState:
 
     async def _fetch(self) -> AwsState | None:
         """Query the cluster. Returns None while it is at level 7."""
-        outcome = (await self._client.submit(GetAwsState(), timeout_ms=self._timeout_ms)).outcome
+        outcome = (await self.router.submit(GetAwsState(), timeout_ms=self.timeout_ms)).outcome
         return outcome if isinstance(outcome, AwsState) else None
+
+
+CLIENT = web.AppKey("client", ShardRouter)
+"""The context's router."""
+CONTEXT = web.AppKey("context", GatewayContext)

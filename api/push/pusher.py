@@ -9,11 +9,13 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from trimaran.api.aws.shared_state import SharedState
-from trimaran.api.push.context import all_pages
-from trimaran.api.pusher.capacity import Capacity
-from trimaran.api.pusher.consumer import Consumer
-from trimaran.api.pusher.target import Target
+from trimaran.api.gateway.context import GatewayContext
+from trimaran.api.push.capacity import Capacity
+from trimaran.api.push.consumer import Consumer
+from trimaran.api.push.payloads import SnsFormat
+from trimaran.api.push.sender import Sender
+from trimaran.api.push.stored_targets import all_pages
+from trimaran.api.push.target import Target
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.operations.entry import Operation
@@ -31,8 +33,8 @@ SETTLE_S = 1.0
 class Pusher:
     """The consumers of one node."""
 
-    def __init__(self, shared: SharedState, public_url: str) -> None:
-        self._shared, self._router, self._public_url = shared, shared.push.router, public_url
+    def __init__(self, context: GatewayContext, sender: Sender, sns: SnsFormat) -> None:
+        self._context, self._router, self._sender, self._sns = context, context.router, sender, sns
         self.capacity = Capacity()
         self._consumers: dict[int, dict[str, Consumer]] = {}
         """By shard and queue."""
@@ -43,7 +45,7 @@ class Pusher:
     async def run(self) -> None:
         """Follow the leaders and the targets until cancelled."""
         while True:
-            await self._shared.push.sender.own_ports.refresh()
+            await self._sender.own_ports.refresh()
             await asyncio.gather(*map(self._follow, self._router.clients))
             await asyncio.sleep(POLL_S)
 
@@ -86,12 +88,14 @@ class Pusher:
             consumers.pop(queue).stop()
         for queue, info in wanted.items():
             if queue not in consumers:
-                consumers[queue] = Consumer(self._shared, self.capacity, Target(self._shared, self._public_url, info))
+                consumers[queue] = Consumer(
+                    self._context, self._sender, self.capacity, Target(self._context, self._sns, info)
+                )
                 task = asyncio.create_task(consumers[queue].run())
                 task.add_done_callback(self._on_exit)
                 self._running[task] = consumers[queue]
             elif consumers[queue].target.record.version != info.target.version:
-                consumers[queue].change(Target(self._shared, self._public_url, info))
+                consumers[queue].change(Target(self._context, self._sns, info))
 
     def _on_exit(self, task: asyncio.Task[None]) -> None:
         del self._running[task]

@@ -6,7 +6,7 @@ import asyncio
 import time
 from contextlib import suppress
 
-from trimaran.api.push.context import PushContext
+from trimaran.api.gateway.context import GatewayContext
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack
 
@@ -17,7 +17,7 @@ RETRY_S, RETRY_FOR_S = 0.25, 60.0
 class Settler:
     """Submits each nack alone, and the acks in batches."""
 
-    def __init__(self, context: PushContext, queue: str, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, context: GatewayContext, queue: str, tasks: asyncio.TaskGroup) -> None:
         self._context, self._queue, self._tasks = context, queue, tasks
         self._acks: list[tuple[int, int, str]] = []
         self._is_acking = False

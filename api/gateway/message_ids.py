@@ -1,8 +1,8 @@
-"""The `MessageId` of SQS: a UUID that every gateway derives from a message's queue, native id and send time.
+"""The `MessageId` of SQS, which is also the `webhook-id` of a push: a UUID that every gateway can derive.
 
-The UUID is a 122-bit hash of those three values. Release 0.1.0 used a legacy format with only 12 bits for the queue, so
-the copies of one publish could share an id. A message must keep its id across an upgrade, so its send time selects the
-format: an upgraded cluster switches `SWITCH_DELAY_MS` after it reached level 8.
+The UUID is a 122-bit hash of the message's queue, native id and send time. Release 0.1.0 used a legacy format with only
+12 bits for the queue, so the copies of one publish could share an id. A message must keep its id across an upgrade, so
+its send time selects the format: an upgraded cluster switches `SWITCH_DELAY_MS` after it reached level 8.
 
 A `SequenceNumber` is a native id plus a base, so that it has no leading zeros and differs between a topic and its
 queues. Releases up to 0.2.0 add no base. That format ends in the same way, after level 9, so numbers never decrease.
@@ -14,7 +14,6 @@ import hashlib
 import math
 from functools import lru_cache
 
-from trimaran.api.aws.names import is_fifo
 from trimaran.storage.operations.receive import Delivery
 from trimaran.storage.settings import MINUTE_MS
 
@@ -32,15 +31,15 @@ class MessageIds:
     def __init__(self, upgraded_ms: int | None, sequences_ms: int | None = None) -> None:
         self._switch_ms, self._sequence_switch_ms = _switch_ms(upgraded_ms), _switch_ms(sequences_ms)
 
-    def queue_sequence(self, queue: str, message_id: int, sent_ms: int) -> str | None:
-        """Return a message's sequence number in a queue, or None for a standard queue."""
-        return self._sequence(_QUEUE_BASE, message_id, sent_ms) if is_fifo(queue) else None
+    def queue_sequence(self, message_id: int, sent_ms: int) -> str:
+        """Return a message's sequence number in a FIFO queue."""
+        return self._format_sequence_number(_QUEUE_BASE, message_id, sent_ms)
 
     def topic_sequence(self, message_id: int, sent_ms: int) -> str:
         """Return a message's sequence number in a FIFO topic."""
-        return self._sequence(_TOPIC_BASE, message_id, sent_ms)
+        return self._format_sequence_number(_TOPIC_BASE, message_id, sent_ms)
 
-    def _sequence(self, base: int, message_id: int, sent_ms: int) -> str:
+    def _format_sequence_number(self, base: int, message_id: int, sent_ms: int) -> str:
         return f"{message_id:020d}" if sent_ms < self._sequence_switch_ms else str(base + message_id)
 
     def of(self, queue: str, message_id: int, sent_ms: int) -> str:

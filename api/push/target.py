@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 
-from trimaran.api.access.signing import Signer
-from trimaran.api.aws.shared_state import SharedState
-from trimaran.api.aws.sns.http_payloads import sns_payload
-from trimaran.api.push.context import UNREADABLE
+from trimaran.api.gateway.context import GatewayContext
+from trimaran.api.push.breaker import Breaker
 from trimaran.api.push.endpoints import open_endpoint
-from trimaran.api.push.payloads import Message, webhook_payload
+from trimaran.api.push.payloads import Message, Payload, SnsEncoder, SnsFormat, webhook_payload
 from trimaran.api.push.responses import Kind, Result
 from trimaran.api.push.sender import Destination
-from trimaran.api.pusher.breaker import Breaker
+from trimaran.api.push.stored_targets import UNREADABLE
 from trimaran.storage.operations.push.commands import ReportPushHealth
 from trimaran.storage.operations.push.queries import PushTargetInfo
 from trimaran.storage.records.push import TargetState
@@ -31,13 +29,14 @@ pause. Only that pause lasts longer, because a resume can end it.
 class Target:
     """A change replaces this object, so the late results of the earlier version do not affect the new one."""
 
-    def __init__(self, shared: SharedState, public_url: str, info: PushTargetInfo) -> None:
-        self._shared, self._public_url = shared, public_url
+    def __init__(self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo) -> None:
+        self._context = context
+        self.sns = sns
         self.info, self.record = info, info.target
         self.breaker = Breaker(info.target.health, time.monotonic(), time.time_ns() // 1_000_000)
         self._reported = (info.target.health.state, info.target.health.reason, self.breaker.paused_until_s)
         self._destination: Destination | None = None
-        self._signer: Signer | None = None
+        self._sns_encoder: SnsEncoder | None = None
 
     @property
     def url(self) -> str:
@@ -47,7 +46,7 @@ class Target:
     def open(self) -> Destination | None:
         """Return the destination. If the seal key cannot decrypt it, record a failure and return None."""
         if self._destination is None:
-            endpoint = open_endpoint(self._shared.push.seal_file, self.record)
+            endpoint = open_endpoint(self._context.seal_file, self.record)
             if endpoint is None:
                 self.breaker.record(Result(Kind.BLOCKED, UNREADABLE), 0, time.monotonic(), is_probe=True)
                 return None
@@ -59,14 +58,13 @@ class Target:
     async def load_signer(self, destination: Destination) -> None:
         """Get the current key of SNS, if the target needs it, before messages are leased. Raises `ClusterError`."""
         if destination.endpoint.sns is not None:
-            self._signer = await self._shared.signing_keys.signer()
+            self._sns_encoder = await self.sns.encoder()
 
-    async def payload(self, destination: Destination, message: Message) -> tuple[dict[str, str], bytes]:
+    async def payload(self, destination: Destination, message: Message) -> Payload:
         """Return the headers and the body of the request for a message."""
-        if self._signer is None:
+        if self._sns_encoder is None:
             return webhook_payload(self.record, destination.endpoint, message)
-        arguments = self.record.queue, destination.endpoint, message, self._signer, self._public_url
-        return await asyncio.to_thread(sns_payload, *arguments)
+        return await asyncio.to_thread(self._sns_encoder, self.record.queue, destination.endpoint, message)
 
     def retry_delay_ms(self, token: int, message: Message, result: Result) -> int:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
@@ -88,9 +86,9 @@ class Target:
     async def report(self) -> None:
         """Store the health. Raises `ClusterError`."""
         state, reason, paused_until_s = health = self._health()
-        pause_ms, context = max(0, int(1000 * (paused_until_s - time.monotonic()))), self._shared.push
+        pause_ms = max(0, int(1000 * (paused_until_s - time.monotonic())))
         report = ReportPushHealth(self.record.queue, self.record.version, state, reason, pause_ms)
-        await context.router.submit(report, timeout_ms=context.timeout_ms)
+        await self._context.router.submit(report, timeout_ms=self._context.timeout_ms)
         self._reported = health
 
     def _health(self) -> tuple[TargetState, str, float]:

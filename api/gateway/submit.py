@@ -11,7 +11,8 @@ from aiohttp import web
 
 from trimaran.api.access.audit import CHANGE
 from trimaran.api.access.authentication import ACCESS_PROBLEMS, GRANT
-from trimaran.api.access.submitter import CLIENT, Submitter
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import RequestKey, read_request_key
 from trimaran.api.http.memory_budget import Reservation, reservation_of, reserve_for_reply

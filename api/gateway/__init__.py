@@ -1,0 +1,1 @@
+"""The objects and formats that all protocols share: the gateway's context, the `Submitter`, messages and receipts."""

@@ -1,1 +1,0 @@
-"""The pusher: receives the messages of queues that have a push target, posts them, and settles them."""
