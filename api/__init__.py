@@ -1,1 +1,1 @@
-"""How the outside speaks to a node: HTTP, the command line, configuration, and the recipe that starts it all."""
+"""The gateway: its HTTP server, access control, and the protocols that it translates into the cluster's operations."""

@@ -17,8 +17,6 @@ from trimaran.api.access.authentication import authentication_middleware
 from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
-from trimaran.api.admin import health
-from trimaran.api.admin.metrics import routes as metrics
 from trimaran.api.aws import endpoint
 from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.console.pages import OPEN, add_console
@@ -32,20 +30,22 @@ from trimaran.api.http.problem import problem_middleware
 from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS, HttpSettings
 from trimaran.api.http.server import GuardedRunner, GuardedServer
-from trimaran.api.native.shortcuts import shortcut_for
+from trimaran.api.monitoring import health
+from trimaran.api.monitoring.metrics import routes as metrics
+from trimaran.api.native.messages.shortcuts import shortcut_for
+from trimaran.api.native.overview.flow import HISTORY
+from trimaran.api.native.overview.flow_history import FlowHistory
+from trimaran.api.native.overview.push import TARGETS
+from trimaran.api.native.overview.queue_table import TABLES, Cached, QueueTables
+from trimaran.api.native.overview.stuck import STUCK, stuck_cache
 from trimaran.api.openapi.document import DESCRIPTION, document
-from trimaran.api.overview.flow import HISTORY
-from trimaran.api.overview.flow_history import FlowHistory
-from trimaran.api.overview.push import TARGETS
-from trimaran.api.overview.queue_table import TABLES, Cached, QueueTables
-from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.push.allow_list import AllowList
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.sender import SENDER, Sender
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.client.shards.rollout import StartupGate
+from trimaran.cluster.diagnosis.rollout import StartupGate
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.operations.push.queries import PushTargetInfo

@@ -2,35 +2,18 @@
 
 from __future__ import annotations
 
-from trimaran.api.admin import backup, encryption, health, upgrade
-from trimaran.api.admin.metrics import routes as metrics
-from trimaran.api.admin.shards import routes as shards
 from trimaran.api.aws import endpoint
-from trimaran.api.checks import routes as checks
-from trimaran.api.native import (
-    access_keys,
-    cluster,
-    members,
-    messages,
-    publish,
-    queues,
-    quotas,
-    receive,
-    redrive,
-    registrations,
-    schedules,
-    send,
-    settle,
-    simple,
-    topics,
-    transactions,
-)
-from trimaran.api.native import push as push
+from trimaran.api.monitoring import health
+from trimaran.api.monitoring.metrics import routes as metrics
+from trimaran.api.native import checks, push, queues, quotas, redrive, registrations, schedules, topics
+from trimaran.api.native.admin import access_keys, backup, cluster, encryption, members, upgrade
+from trimaran.api.native.admin.shards import routes as shards
+from trimaran.api.native.messages import inspection, publish, receive, send, settle, simple, transactions
+from trimaran.api.native.overview import audit, browse, flow, holders, problems, search
+from trimaran.api.native.workflows import results, state, upload
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
-from trimaran.api.overview import audit, browse, flow, holders, problems, search
 from trimaran.api.stream import endpoint as stream_endpoint
-from trimaran.api.workflows import results, state, upload
 from trimaran.storage.rights import Right
 
 ROUTES: tuple[Route, ...] = (
@@ -38,7 +21,7 @@ ROUTES: tuple[Route, ...] = (
     *send.ROUTES,
     *receive.ROUTES,
     *settle.ROUTES,
-    *messages.ROUTES,
+    *inspection.ROUTES,
     *queues.ROUTES,
     *transactions.ROUTES,
     *results.ROUTES,

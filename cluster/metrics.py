@@ -1,8 +1,8 @@
 """The metrics of a node's processes. They are cheap enough to update for every entry and request.
 
-`api.admin.metrics` maps them to Prometheus names. A gateway that is scraped sends its own metrics to the node's replica
-in a `MetricsRequest`. The response has those of the replica and of all the node's gateways, so any gateway can export
-all of them.
+`api.monitoring.metrics` maps them to Prometheus names. A gateway that is scraped sends its own metrics to the node's
+replica in a `MetricsRequest`. The response has those of the replica and of all the node's gateways, so any gateway can
+export all of them.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 
 from trimaran.api.access.sealing import Sealer, SealError, SealFile
-from trimaran.cluster.client.problems import WRONG_SEAL_KEY
-from trimaran.cluster.client.status import Status
+from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY
+from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.cluster.network.wire import Notice, SelfChecks
 from trimaran.storage.records import AccessKey

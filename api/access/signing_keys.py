@@ -17,8 +17,8 @@ from functools import cached_property
 from trimaran.api.access.sealing import KEY_BYTES, Sealer, SealError, SealFile
 from trimaran.api.access.signing import Signer, certificate_path, generate_key, seal_private_key, unseal
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.levels import SEALED_SIGNING_LEVEL
 from trimaran.storage.operations.aws import (
     AddSigningKey,

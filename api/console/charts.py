@@ -11,8 +11,8 @@ from typing import Literal, NamedTuple
 from trimaran.api.console.display import formatting
 from trimaran.api.console.visit import Visit
 from trimaran.api.http.problem import Problem
-from trimaran.api.overview import flow
-from trimaran.api.overview.flow_history import Rates
+from trimaran.api.native.overview import flow
+from trimaran.api.native.overview.flow_history import Rates
 from trimaran.api.responses import FlowOut
 from trimaran.cluster.client.errors import ClusterError
 

@@ -14,12 +14,12 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
-from trimaran.api.overview.backups import backup_problems
-from trimaran.api.overview.problems import problem_out
+from trimaran.api.native.overview.backups import backup_problems
+from trimaran.api.native.overview.problems import problem_out
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import BEHIND_ENTRIES, sort_by_severity
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.problems import BEHIND_ENTRIES, sort_by_severity
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.raft.membership import VOTERS_MAX

@@ -7,7 +7,7 @@ from aiohttp import web
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.display.folding import fold_problems
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.overview.queue_table import Queues, visible_queues
+from trimaran.api.native.overview.queue_table import Queues, visible_queues
 from trimaran.api.responses import ProblemsOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.rights import Right

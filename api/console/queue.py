@@ -14,13 +14,13 @@ from trimaran.api.console import selection
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
-from trimaran.api.overview.problems import problem_out, problems_of
-from trimaran.api.overview.push import target_problems, visible_targets
-from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
-from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
+from trimaran.api.native.overview.problems import problem_out, problems_of
+from trimaran.api.native.overview.push import target_problems, visible_targets
+from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
+from trimaran.api.native.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import HoldersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import sort_by_severity
+from trimaran.cluster.diagnosis.problems import sort_by_severity
 from trimaran.storage.levels import LIST_WAITING_LEVEL
 from trimaran.storage.rights import Right
 

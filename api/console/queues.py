@@ -15,10 +15,10 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.overview import flow
-from trimaran.api.overview.batches import in_batches
-from trimaran.api.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
-from trimaran.api.overview.queue_table import STATES, Queues, visible_queues
+from trimaran.api.native.overview import flow
+from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
+from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.rights import Right

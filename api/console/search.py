@@ -9,7 +9,7 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.console.workflows import find_workflow
-from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.responses import SearchOut
 
 _MESSAGE_REFERENCE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)

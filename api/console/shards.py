@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from trimaran.api.admin.shards import wording
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.native.admin.shards import wording
 from trimaran.api.responses import ShardsOut
 
 SAMPLE_MS = 400

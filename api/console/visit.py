@@ -28,8 +28,8 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK
-from trimaran.api.overview.batches import in_batches
-from trimaran.api.overview.flow import SPANS
+from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.flow import SPANS
 from trimaran.api.responses import BrowseOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import levels

@@ -1,1 +1,1 @@
-"""Monitoring integrations: Prometheus alerts, Grafana dashboards and OpenTelemetry traces."""
+"""Health checks, metrics, Prometheus alerts, Grafana dashboards and OpenTelemetry traces."""

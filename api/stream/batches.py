@@ -18,7 +18,7 @@ from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import parse
-from trimaran.api.native import send, settle
+from trimaran.api.native.messages import send, settle
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.request import JSON, MSGPACK
-from trimaran.api.native.receive import ConsumerIn
+from trimaran.api.native.messages.receive import ConsumerIn
 from trimaran.api.stream.websocket import BINARY, TEXT, CloseCode, violation
 
 MESSAGE_BYTES_MAX = 1024 * 1024

@@ -29,7 +29,7 @@ from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.encoder import encode_document
 from trimaran.api.http.memory_budget import Reservation, check_capacity
 from trimaran.api.http.problem import Problem, refused
-from trimaran.api.native.receive import delivered
+from trimaran.api.native.messages.receive import delivered
 from trimaran.api.stream.callers import Caller, retry_after_s
 from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.runtime.time_slices import time_slice

@@ -11,7 +11,7 @@ from trimaran.api.gateway.tracing import trace_attributes
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.request import JSON, check_existing_name, check_idempotency_key, parse, parse_large, too_large
-from trimaran.api.native import publish, send, settle
+from trimaran.api.native.messages import publish, send, settle
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel

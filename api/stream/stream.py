@@ -16,7 +16,7 @@ from trimaran.api.gateway.submit import submit_with
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_existing_name, parse, too_large
-from trimaran.api.native.receive import receive_of
+from trimaran.api.native.messages.receive import receive_of
 from trimaran.api.stream import frames
 from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller

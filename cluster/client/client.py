@@ -29,10 +29,10 @@ from msgspec.structs import replace
 from trimaran.cluster.client.control import ControlClient, Observer
 from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.full_stores import describe_shortage
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.diagnosis.full_stores import describe_shortage
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls

@@ -17,7 +17,8 @@ import msgspec
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD, ClusterError
 from trimaran.cluster.client.links import Leader, Links
-from trimaran.cluster.client.status import NodeStatus, member_status
+from trimaran.cluster.client.status import member_status
+from trimaran.cluster.diagnosis.status import NodeStatus
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls

@@ -15,21 +15,24 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from trimaran.cluster.client.client import ShardClient
-from trimaran.cluster.client.diagnosis import Diagnosis
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import NO_BLOCK
-from trimaran.cluster.client.outage import Outage
-from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.client.shards.gathering import Gathering, RefusedError, all_of
-from trimaran.cluster.client.shards.own_replicas import OwnReplicas
 from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.cluster.client.shards.resume import resume_all
-from trimaran.cluster.client.status import Status
+from trimaran.cluster.client.status import read_status
+from trimaran.cluster.diagnosis.diagnosis import Diagnosis
+from trimaran.cluster.diagnosis.outage import Outage
+from trimaran.cluster.diagnosis.own_replicas import OwnReplicas
+from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.shard_problems import settled_replicas
+from trimaran.cluster.diagnosis.status import ShardStatus, Status
 from trimaran.cluster.forced_recoveries import recovery_count
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import LocalReadResponse, Report, SelfChecks
@@ -389,6 +392,17 @@ class ShardRouter:
     def status(self) -> Status:
         """Return the cluster's status from the latest reports. Does no I/O."""
         return self._diagnosis.status()
+
+    def status_without_warnings(self) -> Status:
+        """Like `status`, but without the search for problems."""
+        status = read_status(self.node, self.shard_0.links)
+        shards = [*status.shards, *map(self._data_shard_status, sorted(self.data_shards))]
+        return replace(status, shards=shards, shards_changing=self.shard_map.is_busy or self.is_map_outdated or UNSET)
+
+    def _data_shard_status(self, shard: int) -> ShardStatus:
+        client = self.data_shards[shard]
+        replicas = client.replicas_by_node(self.layout.group(shard), settled_replicas(self.shard_map, shard))
+        return replace(client.shard_status(), replicas=replicas)
 
     def problems(self) -> list[Finding]:
         """Return the problems of the cluster, and of the nodes' certificates and seal keys. Does no I/O."""

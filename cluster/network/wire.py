@@ -108,7 +108,7 @@ class ScrubReport(msgspec.Struct, frozen=True):
 
 
 class Notice(msgspec.Struct, array_like=True, frozen=True):
-    """A problem found by one node and displayed by all nodes. See `cluster.client.problems.Finding`."""
+    """A problem found by one node and displayed by all nodes. See `cluster.diagnosis.problems.Finding`."""
 
     code: str
     severity: Literal["critical", "warning", "note"]

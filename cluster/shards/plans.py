@@ -37,7 +37,7 @@ LINKS_NOTE = (
 
 
 class Goal(NamedTuple):
-    """What an operator asks for. `api.admin.shards.formats.GoalIn` describes the fields."""
+    """What an operator asks for. `api.native.admin.shards.formats.GoalIn` describes the fields."""
 
     kind: Literal["balance", "enable", "split", "assign", "move", "drain"]
     patterns: tuple[str, ...] = ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trimaran.cluster.client.status import NodeStatus, Status
+from trimaran.cluster.diagnosis.status import NodeStatus, Status
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.shards.tasks import nodes_of
 from trimaran.storage.records.shards import ShardMap

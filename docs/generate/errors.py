@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from docs.generate.markup import fenced, inline, prose, table
-from trimaran.api.admin.shards.routes import CHANGE_REFUSALS
 from trimaran.api.http.refusal_table import REFUSALS
-from trimaran.api.native.members import MEMBERSHIP_REFUSALS
+from trimaran.api.native.admin.members import MEMBERSHIP_REFUSALS
+from trimaran.api.native.admin.shards.routes import CHANGE_REFUSALS
 from trimaran.api.push.allow_list import ALLOW_REMEDY
 
 _SOURCE = Path(__file__).parents[2] / "api"

@@ -1,15 +1,15 @@
 """limits.md: the limits that users meet, with the values of the constants that enforce them."""
 
 from docs.generate.markup import duration, prose, size, table
-from trimaran.api.admin.shards.formats import SHARDS_MAX
 from trimaran.api.aws.sns import checks as sns
 from trimaran.api.aws.sqs import batches as sqs_batches
 from trimaran.api.aws.sqs import message_format as sqs
 from trimaran.api.gateway import message_format
 from trimaran.api.http.connection import HEAD_BYTES_MAX
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX
-from trimaran.api.native import publish
 from trimaran.api.native import push as push
+from trimaran.api.native.admin.shards.formats import SHARDS_MAX
+from trimaran.api.native.messages import publish
 from trimaran.api.push import endpoints
 from trimaran.api.stream import frames
 from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX

@@ -8,8 +8,8 @@ from prometheus_client.core import Metric
 
 from tests.api.push_endpoint import pushing
 from tests.shards.offline import sharded_gateway
-from trimaran.api.admin.metrics import routes as metrics
-from trimaran.api.admin.metrics.node import node_metrics
+from trimaran.api.monitoring.metrics import routes as metrics
+from trimaran.api.monitoring.metrics.node import node_metrics
 from trimaran.api.openapi.examples import EXAMPLES, Example
 
 

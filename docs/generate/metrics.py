@@ -4,7 +4,7 @@ from prometheus_client.core import Metric
 
 from docs.generate import live
 from docs.generate.markup import codes, inline, prose, table
-from trimaran.api.admin.metrics.scrape import QUEUES_MAX
+from trimaran.api.monitoring.metrics.scrape import QUEUES_MAX
 
 LEGACY_METRICS = frozenset({"trimaran_journal_bytes"})
 """Metrics that are still exported for old dashboards, but not documented."""

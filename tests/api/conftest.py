@@ -8,7 +8,7 @@ import pytest
 from tests.api.fake_client import Gateway, gateway
 from tests.api.recorded import recorded
 from tests.api.validated_requests import ask
-from trimaran.api.overview import flow_history, queue_table, stuck
+from trimaran.api.native.overview import flow_history, queue_table, stuck
 
 __all__ = ["recorded"]
 

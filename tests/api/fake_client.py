@@ -23,10 +23,10 @@ from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import Merging
-from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics

@@ -10,9 +10,9 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.api.keys import keyed_gateway
 from tests.api.validated_requests import ask, receipts, send
-from trimaran.api.overview import flow
-from trimaran.api.overview.flow_history import STEP_S, FlowHistory
-from trimaran.api.overview.flow_recorder import FlowRecorder
+from trimaran.api.native.overview import flow
+from trimaran.api.native.overview.flow_history import STEP_S, FlowHistory
+from trimaran.api.native.overview.flow_recorder import FlowRecorder
 
 
 class Recorded:

@@ -14,8 +14,8 @@ import pytest
 from tests.api.keys import basic, make_key
 from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, receipts
-from trimaran.api.overview import flow_history, flow_recorder, queue_table
-from trimaran.api.overview.flow_history import TIERS, FlowHistory
+from trimaran.api.native.overview import flow_history, flow_recorder, queue_table
+from trimaran.api.native.overview.flow_history import TIERS, FlowHistory
 from trimaran.cluster.client.errors import ClusterError
 
 JOBS = "/v1/queues/jobs"

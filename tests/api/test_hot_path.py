@@ -412,7 +412,7 @@ async def test_hot_path_does_not_mistake_the_end_of_a_head_for_a_request(node: G
 async def test_hot_path_ack_in_several_batches_uses_one_idempotency_key(
     node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trimaran.api.native.settle.CLAIMS_PER_OPERATION", 1)
+    monkeypatch.setattr("trimaran.api.native.messages.settle.CLAIMS_PER_OPERATION", 1)
     await send(node, "jobs", *"abc")
     first, _, last = (await ask(node, "POST", "/v1/queues/jobs/receive", {"max": 3}))["messages"]
     body = b'{"receipts":["%b","%b"]}' % (first["receipt"].encode(), last["receipt"].encode())

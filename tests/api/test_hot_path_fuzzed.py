@@ -16,7 +16,7 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.api import app
 from trimaran.api.gateway.receipts import receipt
-from trimaran.api.native import receive
+from trimaran.api.native.messages import receive
 
 SEEDS = int(os.environ.get("FUZZ_EXAMPLES", "4"))
 CONNECTIONS, REQUESTS = 50, 8

@@ -9,7 +9,7 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import ask, send
 from tests.storage.harness import tick
-from trimaran.api.native.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
+from trimaran.api.native.messages.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import keys
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.api.fake_client import START_MS, Gateway, gateway, unknown
 from tests.api.validated_requests import ask
 from tests.aws.callers import Caller
-from trimaran.api.admin.metrics import routes as metrics
+from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram
 
 
@@ -98,8 +98,8 @@ async def test_queue_metrics_are_exported_only_by_the_leader() -> None:
 
 
 async def test_queue_metrics_are_limited_and_all_queues_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran.api.admin.metrics.scrape.QUEUES_MAX", 4)
-    monkeypatch.setattr("trimaran.api.admin.metrics.scrape.PAGE", 2)
+    monkeypatch.setattr("trimaran.api.monitoring.metrics.scrape.QUEUES_MAX", 4)
+    monkeypatch.setattr("trimaran.api.monitoring.metrics.scrape.PAGE", 2)
     async with gateway() as node:
         for name in "edcba":
             await ask(node, "PUT", f"/v1/queues/{name}", {})

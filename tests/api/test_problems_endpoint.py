@@ -13,13 +13,13 @@ import pytest
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
-from trimaran.api.overview import problems, queue_table
-from trimaran.api.overview.batches import BATCH_ITEMS
-from trimaran.api.overview.problems import BACKLOG_AGE_MS, queue_problems
-from trimaran.api.overview.queue_table import Queues
-from trimaran.api.overview.stuck import StuckWork
+from trimaran.api.native.overview import problems, queue_table
+from trimaran.api.native.overview.batches import BATCH_ITEMS
+from trimaran.api.native.overview.problems import BACKLOG_AGE_MS, queue_problems
+from trimaran.api.native.overview.queue_table import Queues
+from trimaran.api.native.overview.stuck import StuckWork
 from trimaran.cli.main import run
-from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.settings import QueueSettings, Rate
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import MSGPACK, ask, receipts, send
-from trimaran.api.native.settle import CLAIMS_PER_OPERATION
+from trimaran.api.native.messages.settle import CLAIMS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.settle import Ack

@@ -11,7 +11,7 @@ from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
 from trimaran.api.access.request_rates import Throttle
-from trimaran.api.overview import queue_table
+from trimaran.api.native.overview import queue_table
 from trimaran.storage.records import Quota
 
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"

@@ -13,7 +13,7 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.aws.test_level_7 import UpgradingClient
 from trimaran.api.gateway.receipts import receipt
-from trimaran.api.native.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
+from trimaran.api.native.messages.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.settle_retries import PieceSubmitter
 from trimaran.cluster.network.wire import LocalReadResponse

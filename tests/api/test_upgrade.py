@@ -8,8 +8,8 @@ from tests.shards.offline import REPLICAS, sharded_gateway
 from tests.storage.harness import at_level
 from trimaran.api.aws import calls as sqs_calls
 from trimaran.api.aws.sns import calls as sns_calls
-from trimaran.cluster.client.problems import find_problems, find_upgrade_notes
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.problems import find_problems, find_upgrade_notes
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel

@@ -10,7 +10,7 @@ import pytest
 
 from trimaran.cli import cluster as cli_cluster
 from trimaran.cli.main import run
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 
 WAITS = "n2 is empty, and waits for a leader of the cluster of n3: start more of its nodes"
 SHUT_OUT = "its certificate is not accepted; have both nodes the same seal key?"

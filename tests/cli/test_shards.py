@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.shards.bodies import MOVE, SPLIT, change, current, load, plan, replica, shard, sharded, unsharded
-from trimaran.api.admin.shards.formats import FamilyOut, GoalIn, ShardTasksIn
+from trimaran.api.native.admin.shards.formats import FamilyOut, GoalIn, ShardTasksIn
 from trimaran.cli import cluster
 from trimaran.cli.main import run
 from trimaran.cli.shards import change as changing

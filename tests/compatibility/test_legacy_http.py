@@ -11,8 +11,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.cli.test_message import node, trimaran
-from trimaran.api.admin import health
-from trimaran.cluster.client.status import NodeStatus, Status
+from trimaran.api.monitoring import health
+from trimaran.cluster.diagnosis.status import NodeStatus, Status
 from trimaran.storage.limits import FILTER_INDEXES_MAX
 
 __all__ = ["node", "trimaran"]

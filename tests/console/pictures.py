@@ -24,10 +24,10 @@ from tests.api.keys import keyed_gateway
 from tests.cluster.network.certs import Authority
 from tests.console import browser
 from trimaran import __version__
-from trimaran.api.overview.flow_history import STEP_S, FlowHistory
-from trimaran.api.overview.flow_recorder import FlowRecorder
-from trimaran.cluster.client.problems import FindingTracker, find_problems
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.api.native.overview.flow_history import STEP_S, FlowHistory
+from trimaran.api.native.overview.flow_recorder import FlowRecorder
+from trimaran.cluster.diagnosis.problems import FindingTracker, find_problems
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.backup import RecordBackup
@@ -122,7 +122,7 @@ def lose_a_node(node: Gateway) -> None:
     nodes.append(NodeStatus("n3", "10.0.0.3:7800", False, held_index=index - 212))
     shard = ShardStatus(0, "n2", 4, index, index)
     node.client.status = lambda: Status("n1", nodes, [shard], level=LEVEL_MAX)  # type: ignore[method-assign]
-    node.client.found = FindingTracker(lambda: now_ms - 4 * MINUTE_MS).stamp(find_problems(nodes, shard))
+    node.client.found = FindingTracker(lambda: now_ms - 4 * MINUTE_MS).set_start_times(find_problems(nodes, shard))
 
 
 @asynccontextmanager

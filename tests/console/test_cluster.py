@@ -18,8 +18,8 @@ from tests.console.test_shards import status
 from tests.console.visitor import Visitor, visited
 from tests.shards.offline import REPLICAS, sharded_gateway
 from trimaran.api.console import queues
-from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, series_of
-from trimaran.api.overview.flow_recorder import FlowRecorder
+from trimaran.api.native.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, series_of
+from trimaran.api.native.overview.flow_recorder import FlowRecorder
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.queues import ListQueues

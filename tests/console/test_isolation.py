@@ -12,7 +12,7 @@ from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console.pages import PAGES
-from trimaran.api.overview import queue_table
+from trimaran.api.native.overview import queue_table
 
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 AS_ADMIN, AS_SHOP = basic(ADMIN, "secret"), basic(SHOP, "secret")

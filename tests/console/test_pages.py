@@ -19,8 +19,8 @@ from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
 from trimaran.api.console.visit import DIRECTORY
 from trimaran.api.http.request import HttpSettings
-from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.problems import Finding
 
 WIRE_BYTES_MAX = 150_000
 """The size budget for a page and its static files: half a second on a poor mobile connection."""

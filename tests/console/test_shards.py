@@ -11,11 +11,11 @@ from tests.console.test_browser import faults
 from tests.console.test_pages import HOSTILE
 from tests.console.visitor import Visitor, visited
 from tests.shards.bodies import MOVE, SPLIT, change, current, replica, sharded, unsharded
-from trimaran.api.admin.shards import routes
-from trimaran.api.admin.shards.formats import ShardsOut
 from trimaran.api.console.cluster import stoppable_nodes
+from trimaran.api.native.admin.shards import routes
+from trimaran.api.native.admin.shards.formats import ShardsOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import Step
 

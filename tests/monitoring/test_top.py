@@ -18,7 +18,7 @@ from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from trimaran.cli.main import run
 from trimaran.cli.top.readings import PAGE, PAUSE_FACTOR, WINDOW_S, Readings
 from trimaran.cli.top.screen import View, draw
-from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.runtime.process import python
 
 

@@ -61,12 +61,17 @@ BREAKS = {
         ("api/terminal/output.py", " = 3\n", " = 5\n", ["trimaran receive inbox --json: exit code"]),
         ("api/native/quotas.py", 'Route("DELETE"', 'Route("POST"', ["DELETE /v1/quotas/{}"]),
         (
-            "api/native/receive.py",
+            "api/native/messages/receive.py",
             "le=WAIT_MS_MAX",
             "le=19_000",
             ["POST /v1/queues/{}/receive request.wait_ms: maximum"],
         ),
-        ("api/native/receive.py", "    indexing: Not", "    busy: Not", ["POST /v1/queues/{}/receive 200.indexing"]),
+        (
+            "api/native/messages/receive.py",
+            "    indexing: Not",
+            "    busy: Not",
+            ["POST /v1/queues/{}/receive 200.indexing"],
+        ),
         ("api/node/metrics.py", '"trimaran_term"', '"trimaran_epoch"', ["metric trimaran_term"]),
         (
             "api/node/metrics.py",

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from trimaran.api.admin.shards import formats
+from trimaran.api.native.admin.shards import formats
 
 MIB = 1024 * 1024
 SPLIT = msgspec.to_builtins(formats.TaskBody("split", 1, 2, ["shop-*"], ["n4", "n5", "n6"]))

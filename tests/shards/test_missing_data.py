@@ -13,11 +13,11 @@ from tests.api.validated_requests import ask
 from tests.manual.pages import ROOT
 from tests.shards.offline import MAP, REPLICAS, STEPS, sharded_gateway
 from tests.shards.test_operation import SPLIT, Sharded, problems, readiness, scrape
-from trimaran.api.admin.metrics import routes
+from trimaran.api.monitoring.metrics import routes
 from trimaran.cli.cluster import _log_state
 from trimaran.cli.upgrade import reasons_against_stopping
-from trimaran.cluster.client.shards.missing_data import FIND_LEADER_S
-from trimaran.cluster.client.shards.own_replicas import OwnReplicas
+from trimaran.cluster.diagnosis.missing_data import FIND_LEADER_S
+from trimaran.cluster.diagnosis.own_replicas import OwnReplicas
 from trimaran.node.service_state import ServiceState
 from trimaran.storage.records.shards import Change, DataShard, Step, Task
 

@@ -15,13 +15,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.shards.offline import MAP, REPLICAS, STEPS, OfflineRouter, sharded_gateway
-from trimaran.api.admin.metrics import routes
-from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory
-from trimaran.api.overview.flow_recorder import FlowRecorder
-from trimaran.api.overview.stuck import StuckWork
+from trimaran.api.monitoring.metrics import routes
+from trimaran.api.native.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory
+from trimaran.api.native.overview.flow_recorder import FlowRecorder
+from trimaran.api.native.overview.stuck import StuckWork
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import View, draw
-from trimaran.cluster.client.shards.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
+from trimaran.cluster.diagnosis.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
 from trimaran.cluster.network.wire import ResyncRequest, ScrubReport, ScrubRequest
 from trimaran.node.service_state import ServiceState
 from trimaran.storage.operations.queues import PutQueue
@@ -100,7 +100,7 @@ async def test_stuck_work_is_exported_only_by_the_leader_of_its_shard(
     async def found(request: object, now_ms: int) -> StuckWork:
         return StuckWork(schedules=[FailingSchedule(name, "q", "", "x", 0, False) for name in ("bill", "mail")])
 
-    monkeypatch.setattr("trimaran.api.overview.problems.visible_stuck_work", found)
+    monkeypatch.setattr("trimaran.api.native.overview.problems.visible_stuck_work", found)
     assert (await scrape(sharded[0])).by("trimaran_schedule_failing", "schedule") == {"bill": 1}
 
 

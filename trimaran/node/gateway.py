@@ -12,14 +12,14 @@ import structlog
 import uvloop
 from aiohttp.typedefs import Middleware
 
-from trimaran.api.admin.metrics.routes import report_periodically
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.input.addresses import Address
-from trimaran.api.overview.flow_history import FlowHistory
-from trimaran.api.overview.flow_recorder import FlowRecorder
-from trimaran.api.overview.problems import track_start_times
+from trimaran.api.monitoring.metrics.routes import report_periodically
+from trimaran.api.native.overview.flow_history import FlowHistory
+from trimaran.api.native.overview.flow_recorder import FlowRecorder
+from trimaran.api.native.overview.problems import track_start_times
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector

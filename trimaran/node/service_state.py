@@ -12,9 +12,9 @@ from collections.abc import Callable
 
 from trimaran.cluster.client.errors import NO_SHARD
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.client.shards.missing_data import FIND_LEADER_S, find_missing_data
-from trimaran.cluster.client.shards.rollout import find_unready_replicas
-from trimaran.cluster.client.status import Status
+from trimaran.cluster.diagnosis.missing_data import FIND_LEADER_S, find_missing_data
+from trimaran.cluster.diagnosis.rollout import find_unready_replicas
+from trimaran.cluster.diagnosis.status import Status
 from trimaran.node.notify import State
 
 

@@ -12,7 +12,8 @@ from trimaran.cluster.client.client import ShardClient, Submit
 from trimaran.cluster.client.control import Observer
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Link, Links
-from trimaran.cluster.client.status import STALE_S, NodeStatus, ShardStatus, member_status
+from trimaran.cluster.client.status import STALE_S, member_status
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import MemberReport, Report

@@ -14,8 +14,8 @@ from tests.shards.offline import MAP, NODES, REPLICAS, OfflineRouter
 from trimaran.api.aws.calls import out_of_space
 from trimaran.api.http.problem import refused
 from trimaran.cli.upgrade import reasons_against_stopping
-from trimaran.cluster.client.full_stores import describe_shortage
-from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.diagnosis.full_stores import describe_shortage
+from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL, ClusterDiskSpace
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.storage.operations.refusals import Refused

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from trimaran.cluster.client.encryption import Encryption
+from trimaran.cluster.diagnosis.encryption import Encryption
 from trimaran.cluster.network.wire import NodeKeys, SelfChecks
 
 PLAIN, OLD, NEW = NodeKeys([], {"s": ""}), NodeKeys(["old"], {"s": "old"}), NodeKeys(["new", "old"], {"s": "new"})

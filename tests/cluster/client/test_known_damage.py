@@ -1,7 +1,7 @@
 """Known damage is one problem for the whole cluster."""
 
-from trimaran.cluster.client.known_damage import CHECK_REMEDY, MESSAGES_REMEDY, find_known_damage
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.known_damage import CHECK_REMEDY, MESSAGES_REMEDY, find_known_damage
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 
 

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 import pytest
 from structlog.testing import capture_logs
 
-from trimaran.cluster.client.problems import Finding, FindingTracker, find_problems, sort_by_severity
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, member_status
+from trimaran.cluster.client.status import member_status
+from trimaran.cluster.diagnosis.problems import Finding, FindingTracker, find_problems, sort_by_severity
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus
 from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.network.wire import MemberReport
 
@@ -68,13 +69,13 @@ def test_finding_is_dated_when_first_seen_and_again_when_it_returns() -> None:
     now_ms = iter(range(1000, 9000, 1000))
     dates = FindingTracker(lambda: next(now_ms))
     silent, behind = Finding("node-silent", "warning", "n3", ""), Finding("node-behind", "warning", "n2 lacks 7", "")
-    assert [each.since_ms for each in dates.stamp([silent])] == [1000]
-    assert [each.since_ms for each in dates.stamp([silent, behind])] == [1000, 2000]
+    assert [each.since_ms for each in dates.set_start_times([silent])] == [1000]
+    assert [each.since_ms for each in dates.set_start_times([silent, behind])] == [1000, 2000]
     longer = Finding("node-behind", "warning", "n2 lacks 8", "")
-    assert [each.since_ms for each in dates.stamp([longer])] == [2000], (
+    assert [each.since_ms for each in dates.set_start_times([longer])] == [2000], (
         "it is the same one, though it says another number"
     )
-    assert [each.since_ms for each in dates.stamp([silent])] == [4000]
+    assert [each.since_ms for each in dates.set_start_times([silent])] == [4000]
 
 
 def test_findings_sort_by_severity_then_age() -> None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.cluster.raft.harness import EngineHarness
-from trimaran.cluster.client.slow_disks import find_slow_disks
+from trimaran.cluster.diagnosis.slow_disks import find_slow_disks
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.messages import PreVote, PreVoteResponse, RequestVote, TimeoutNow, Vote
 from trimaran.cluster.raft.sync_times import (

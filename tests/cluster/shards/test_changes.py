@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.shards.offline import MAP, NODES, STEPS, OfflineRouter
-from trimaran.api.admin.shards.view import describe_change
-from trimaran.api.admin.shards.wording import describe_phase
+from trimaran.api.native.admin.shards.view import describe_change
+from trimaran.api.native.admin.shards.wording import describe_phase
 from trimaran.cluster.client.links import Link
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.cluster.raft.membership import ChangeRefusedError

@@ -15,8 +15,8 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import STILL_MOVING, ShardRouter
-from trimaran.cluster.client.shards.problems import find_shard_problems
-from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.diagnosis.shard_problems import find_shard_problems
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 from trimaran.cluster.shards import tasks
 from trimaran.storage.operations.command import Done

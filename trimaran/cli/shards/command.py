@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from cyclopts import App, Parameter
 
-from trimaran.api.admin.shards.wording import describe_task
+from trimaran.api.native.admin.shards.wording import describe_task
 from trimaran.api.responses import FamiliesOut, ShardChangeOut, ShardsOut
 from trimaran.cli.shards.change import (
     DEFAULT_OPTIONS,

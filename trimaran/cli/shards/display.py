@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from trimaran.api.admin.shards.wording import (
+from trimaran.api.input.values import approximate_size
+from trimaran.api.native.admin.shards.wording import (
     OVERLAP_NOTE,
     core_percent,
     describe_names,
@@ -13,7 +14,6 @@ from trimaran.api.admin.shards.wording import (
     is_changing,
     shorten,
 )
-from trimaran.api.input.values import approximate_size
 from trimaran.api.responses import FamilyOut, PlannedTask, PlanOut, ShardChangeOut, ShardOut, ShardsOut
 from trimaran.cli.terminal.output import print_line, print_table, printable
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from trimaran.api.admin.shards.wording import describe_names
+from trimaran.api.native.admin.shards.wording import describe_names
 from trimaran.api.responses import PlanOut, ShardsOut
 from trimaran.cli.shards.change import PLAN_PATH, raise_if_failed
 from trimaran.cli.shards.progress import follow, start

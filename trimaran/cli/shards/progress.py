@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
-from trimaran.api.admin.shards.wording import describe_phase, describe_task
+from trimaran.api.native.admin.shards.wording import describe_phase, describe_task
 from trimaran.api.responses import PlanOut, ShardChangeOut
 from trimaran.cli.terminal.client import Client, Refused, Unavailable
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller

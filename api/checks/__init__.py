@@ -1,1 +1,0 @@
-"""Checks of requests that create or change a resource, for `trimaran diff` and `trimaran apply`."""

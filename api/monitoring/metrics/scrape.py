@@ -1,0 +1,168 @@
+"""Reads the data for one scrape from this node's replicas. That writes no log entry.
+
+Only the leader of a shard exports the metrics of its queues, so that a sum over nodes counts nothing twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.submit import router_of
+from trimaran.api.http.meter import METER
+from trimaran.api.http.request import SETTINGS
+from trimaran.api.native.admin.shards.formats import ShardChangeOut
+from trimaran.api.native.admin.shards.view import describe_change
+from trimaran.api.native.overview.problems import Problems, find_problems, without_queues
+from trimaran.cluster.client.client import ShardClient
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import RETRY_S, ShardRouter
+from trimaran.cluster.diagnosis.missing_data import find_missing_data
+from trimaran.cluster.diagnosis.status import ShardStatus, Status
+from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
+from trimaran.cluster.network.wire import ScrubReport
+from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
+from trimaran.storage.operations.refusals import MOVED, Refused
+from trimaran.storage.operations.shards.operations import ListPart
+from trimaran.storage.placement import Routes
+
+QUEUES_MAX = 500
+"""Most queues of a shard with per-queue metrics, the first by name. More would make scrapes and storage too large."""
+PAGE = 100
+"""Queues read per query. The replica serves other requests between pages."""
+TIMEOUT_MS = 2000
+"""Timeout for a replica's metrics. A scrape that reports the replica as down is more useful than a failed one."""
+
+
+@dataclass(slots=True)
+class ReplicaScrape:
+    """The data of one of this node's replicas."""
+
+    shard: int
+    metrics: ShardMetrics | None = None
+    """None if the replica did not respond."""
+    status: ShardStatus | None = None
+    """The shard as this replica sees it."""
+    scrub: ScrubReport | None = None
+    is_copy: bool = False
+    """Whether it is still copying the parent of its shard, whose queues and peers it then has."""
+    queues: list[QueueInfo] = field(default_factory=list)
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether it leads its shard."""
+        return self.metrics is not None and self.metrics.role == "leader"
+
+
+@dataclass(frozen=True, slots=True)
+class Scrape:
+    """The data for one scrape."""
+
+    status: Status
+    replicas: list[ReplicaScrape]
+    gateways: dict[str, GatewayMetrics]
+    problems: Problems
+    routes: Routes
+    change: ShardChangeOut | None
+    """None in a cluster that has never planned a change of its shards."""
+    lacks_data: bool
+    """Whether the node lacks the data of one of its replicas of data shards."""
+
+    @property
+    def is_sharded(self) -> bool:
+        """Whether series need the label `shard`."""
+        return len(self.status.shards) > 1 or len(self.replicas) > 1
+
+
+async def read_scrape(request: web.Request) -> Scrape:
+    """Read the data for a scrape. What a replica cannot supply is left out."""
+    router, meter = router_of(request), request.config_dict[METER]
+    timeout_ms = min(TIMEOUT_MS, request.config_dict[SETTINGS].request_timeout_ms)
+    own, first = meter.read(router.in_flight), ReplicaScrape(0)
+    gateways = {meter.name: own}
+    try:
+        reported = await router.shard_0.metrics(meter.name, own, timeout_ms=timeout_ms)
+        first.metrics, gateways = reported.shard, reported.gateways | gateways
+        problems = await find_problems(request)
+    except ClusterError as error:
+        problems = without_queues(router, error)
+    wanted = request[GRANT].bound(ListQueues(limit=PAGE, oldest=True))
+    replicas = await _read_replicas(router, first, wanted, timeout_ms)
+    status = router.status()
+    first.status = status.shards[0]
+    first.scrub = next((node.scrub for node in status.nodes if node.name == status.node), None)
+    change = describe_change(router) if router.shard_map.version else None
+    lacks_data = bool(find_missing_data(router, status.node))
+    return Scrape(status, replicas, gateways, problems, router.routes, change, lacks_data)
+
+
+async def _read_replicas(
+    router: ShardRouter, first: ReplicaScrape, wanted: ListQueues, timeout_ms: int
+) -> list[ReplicaScrape]:
+    """Read the data replicas and the queues. A split in between starts this over, so that no queue is missed."""
+    deadline_s = time.monotonic() + timeout_ms / 1000
+    while True:
+        shard_map = router.shard_map
+        others = (_read_data_replica(name, client, timeout_ms) for name, client in router.own_replicas().items())
+        replicas = [first, *sorted(await asyncio.gather(*others), key=lambda each: each.shard)]
+        are_current = await asyncio.gather(*(_read_queues(router, each, wanted, timeout_ms) for each in replicas))
+        is_complete = (
+            all(are_current) and router.shard_map.steps == shard_map.steps and not _is_founding(router, replicas)
+        )
+        if is_complete or time.monotonic() >= deadline_s:
+            return replicas
+        await router.wait_for_map(shard_map.version, RETRY_S[0])
+
+
+def _is_founding(router: ShardRouter, replicas: list[ReplicaScrape]) -> bool:
+    """Whether one of the replicas may be about to lead a new shard, whose queues no other node exports any more."""
+    change = router.shard_map.change
+    if change is None or change.task.kind != "split":
+        return False
+    if change.phase == "decided":
+        new = (each for each in replicas if each.shard == change.task.target)
+        return any(each.status is None or each.status.leader is None for each in new)
+    reports = router.client_of(change.task.shard).reports()
+    return any(reports[name].fenced is not None for name in router.own_replicas().keys() & reports.keys())
+
+
+async def _read_data_replica(name: str, client: ShardClient, timeout_ms: int) -> ReplicaScrape:
+    replica = ReplicaScrape(shard_of(name), is_copy=shard_of(name) != client.shard)
+    with suppress(ClusterError):
+        replica.metrics = await client.replica_metrics(name, timeout_ms=timeout_ms)
+    if not replica.is_copy and (report := client.reports().get(name)) is not None:
+        leader = report.leader and node_of(report.leader)
+        replica.status = ShardStatus(replica.shard, leader, report.term, report.commit_index, report.applied_index)
+        replica.scrub = report.scrub
+    return replica
+
+
+async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues, timeout_ms: int) -> bool:
+    """Read a leader's queues into `replica`. Return False if the shard is in the middle of a split."""
+    replica.queues, after = [], ""
+    if not replica.is_leader or replica.is_copy or (replica.shard == 0 and router.data_shards):
+        return True
+    steps, routes = len(router.shard_map.steps), router.routes
+    while len(replica.queues) < QUEUES_MAX:
+        page = msgspec.structs.replace(wanted, after=after)
+        try:
+            response = await router.read_local_in(
+                replica.shard, ListPart(steps, page, replica.shard) if steps else page, timeout_ms=timeout_ms
+            )
+        except ClusterError:
+            break
+        outcome = response.outcome
+        if not isinstance(outcome, QueueList) or not outcome.queues:
+            return not (isinstance(outcome, Refused) and outcome.code == MOVED)
+        # A shard that is behind this gateway's map still lists the queues that have left it.
+        replica.queues += [each for each in outcome.queues if routes.shard_of(each.queue) == replica.shard]
+        after = outcome.queues[-1].queue
+    del replica.queues[QUEUES_MAX:]
+    return True

@@ -1,0 +1,1 @@
+"""Routes for operators: status, members, shards, upgrades, backups, storage keys and access keys."""

@@ -1,0 +1,142 @@
+"""The shard routes. A change is planned by one request and started by another, so that it can be reviewed first."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from aiohttp import web
+
+from trimaran.api.access.audit import CHANGE, add_details
+from trimaran.api.gateway.submit import router_of
+from trimaran.api.http.problem import Problem, refused
+from trimaran.api.http.request import SETTINGS, integer, read, respond
+from trimaran.api.native.admin.shards.formats import (
+    SAMPLE_MS_MAX,
+    FamiliesOut,
+    FamilyOut,
+    GoalIn,
+    PlannedTask,
+    PlanOut,
+    ShardChangeOut,
+    ShardsOut,
+    ShardTasksIn,
+)
+from trimaran.api.native.admin.shards.view import describe_change, read_shards
+from trimaran.api.openapi.route import Route, in_query
+from trimaran.cluster.audit import Detail
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.shards.errors import ChangeError, Code
+from trimaran.cluster.shards.families import measure_families
+from trimaran.cluster.shards.plans import Goal, cancel_plan, make_plan, start_plan
+from trimaran.cluster.shards.tasks import describe_task
+from trimaran.storage.operations.command import level_of
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.shards.operations import GetShardMap
+from trimaran.storage.rights import Right
+
+CHANGE_REFUSALS: dict[Code, tuple[str, str]] = {
+    # code: (problem type, title); all have the status 409
+    "invalid": ("shard-change-invalid", "The shards cannot be changed that way"),
+    "busy": ("shard-change-conflict", "The shards are being changed, or have been"),
+    "linked": ("names-linked", "The split would separate names that are used together"),
+    "names_in_use": ("names-in-use", "The names are in use"),
+    "no_space": ("no-space-for-replica", "A node lacks the free space for a replica"),
+    "no_port": ("no-port-for-replica", "A node has no free port for a replica"),
+    "node_unavailable": ("node-unavailable", "A node is unavailable"),
+}
+AUDITED_TASKS_MAX = 20
+VERSION_MAX = 2**53 - 1
+
+
+@contextmanager
+def _changing(request: web.Request) -> Iterator[ShardRouter]:
+    """Yield the router if the cluster's level has shards, and convert a `ChangeError` to a problem."""
+    router, level = router_of(request), level_of(GetShardMap())
+    if router.status().level < level:
+        raise refused(Refused(UPGRADE_NOT_FINISHED, level))
+    try:
+        yield router
+    except ChangeError as error:
+        raise _problem(error) from None
+
+
+def _problem(error: ChangeError) -> Problem:
+    kind, title = CHANGE_REFUSALS[error.code]
+    return Problem(409, kind, title, f"{error.detail}.", remedy=error.remedy)
+
+
+async def get_shards(request: web.Request) -> web.Response:
+    """Show each shard's names, replicas and load."""
+    sample_ms = integer(request, "sample_ms", 0, 0, SAMPLE_MS_MAX)
+    return respond(request, await read_shards(router_of(request), sample_ms / 1000))
+
+
+async def get_families(request: web.Request) -> web.Response:
+    """List the families: the sets of names that are used together, and so stay in one shard."""
+    sample_ms = integer(request, "sample_ms", 0, 0, SAMPLE_MS_MAX)
+    with _changing(request) as router:
+        families = await measure_families(router, sample_ms / 1000)
+    families.sort(key=lambda family: (-family.messages_per_s, -family.stored_bytes))
+    return respond(request, FamiliesOut(list(map(FamilyOut.of, families))))
+
+
+async def plan_shard_change(request: web.Request) -> web.Response:
+    """Plan a change of the shards, and check that it is possible. This changes nothing."""
+    request.pop(CHANGE, None)  # a plan changes nothing, so it is not audited
+    body = await read(request, GoalIn)
+    patterns, nodes, sample_s = tuple(body.patterns), tuple(body.nodes), body.sample_ms / 1000
+    goal = Goal(body.kind, patterns, body.shard, body.target, nodes, body.leaving, body.shards, sample_s)
+    with _changing(request) as router:
+        plan = await make_plan(router, goal)
+    steps = list(map(PlannedTask.of, plan.effects))
+    return respond(request, PlanOut(plan.version, steps, list(plan.drained), plan.notes))
+
+
+async def start_shard_change(request: web.Request) -> web.Response:
+    """Start a plan. The cluster carries it out by itself, one task at a time."""
+    body = await read(request, ShardTasksIn)
+    tasks = [task.to_task() for task in body.tasks]
+    with _changing(request) as router:
+        await start_plan(router, body.version, tasks, body.drained)
+    add_details(request, *(Detail("task", None, describe_task(task)) for task in tasks[:AUDITED_TASKS_MAX]))
+    return respond(request, describe_change(router))
+
+
+async def get_shard_change(request: web.Request) -> web.Response:
+    """Show the progress of the latest plan."""
+    router = router_of(request)
+    await router.read_map(timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
+    return respond(request, describe_change(router))
+
+
+async def cancel_shard_change(request: web.Request) -> web.Response:
+    """Drop the rest of the plan, and undo the current task unless it has taken effect."""
+    router = router_of(request)
+    version = integer(request, "version", 0, 0, VERSION_MAX) if "version" in request.query else None
+    try:
+        await cancel_plan(router, version)
+    except ChangeError as error:
+        raise _problem(error) from None
+    return respond(request, describe_change(router))
+
+
+_SAMPLE = in_query(
+    "sample_ms",
+    {"type": "integer", "minimum": 0, "maximum": SAMPLE_MS_MAX, "default": 0},
+    "How long to measure rates. With 0, the response is immediate and has none.",
+)
+_VERSION = in_query(
+    "version",
+    {"type": "integer", "minimum": 0, "maximum": VERSION_MAX},
+    "Cancel only if the shard map still has this version.",
+)
+_CHANGE = "/v1/shards/change"
+ROUTES = (
+    Route("GET", "/v1/shards", get_shards, Right.ADMINISTER, None, {200: ShardsOut}, [_SAMPLE]),
+    Route("GET", "/v1/shards/families", get_families, Right.ADMINISTER, None, {200: FamiliesOut}, [_SAMPLE]),
+    Route("POST", "/v1/shards/plan", plan_shard_change, Right.ADMINISTER, GoalIn, {200: PlanOut}),
+    Route("GET", _CHANGE, get_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}),
+    Route("PUT", _CHANGE, start_shard_change, Right.ADMINISTER, ShardTasksIn, {200: ShardChangeOut}),
+    Route("DELETE", _CHANGE, cancel_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}, [_VERSION]),
+)

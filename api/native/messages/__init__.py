@@ -1,0 +1,1 @@
+"""Routes that send, publish, receive, settle and inspect messages."""

@@ -1,0 +1,292 @@
+"""Routes that list, inspect, change and delete messages without leasing them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, TypedDict
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.rights import Grant
+from trimaran.api.gateway.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
+from trimaran.api.gateway.message_options import check_due_time, check_text
+from trimaran.api.gateway.submit import continue_local_read, query, router_of, submit
+from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.encoder import encode_document, encode_list
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.legacy import LEGACY_REASONS
+from trimaran.api.http.problem import SERVER, FateOut, Problem, invalid, refused
+from trimaran.api.http.request import (
+    MESSAGE_ID_MAX,
+    integer,
+    path_number,
+    queue_name,
+    read_either,
+    respond,
+    wants_msgpack,
+)
+from trimaran.api.http.times import read_time, timestamp
+from trimaran.api.native.messages.final_states import fate_out, not_found, redact
+from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.block import messages_in
+from trimaran.storage.levels import PUSH_LEVEL
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, KEY_BYTES_MAX, WAIT_MS_MAX
+from trimaran.storage.operations.messages import (
+    AwaitCompletion,
+    Browse,
+    CancelMessage,
+    ChangeMessage,
+    ExplainMessage,
+    FindMessages,
+    GetHistory,
+    GetMessage,
+)
+from trimaran.storage.operations.push.queries import GetPushTarget
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.properties import decode_properties
+from trimaran.storage.records import Event
+from trimaran.storage.rights import Need, Right
+from trimaran.storage.work.history import EVENTS, QUEUE_EVENTS
+
+
+class PageOut(TypedDict):
+    """Messages, ordered by id."""
+
+    messages: list[ListedOut]
+
+
+class EventOut(msgspec.Struct):
+    """An event in a message's history."""
+
+    timestamp: Time
+    event: Annotated[str, describe(enum=list(EVENTS))]
+    consumer: str | UnsetType = UNSET
+    queue: Annotated[str, describe("The queue that it moved to or from.")] | UnsetType = UNSET
+    reason: str | UnsetType = UNSET
+    message_id: Annotated[Id, describe("Its id in that queue.")] | UnsetType = UNSET
+
+
+class HistoryOut(msgspec.Struct):
+    """The retained history of a message."""
+
+    message_id: Id
+    timestamp: Time
+    here: Annotated[bool, describe("Whether the message is still in the queue.")]
+    events: list[EventOut]
+    forgotten: Annotated[Count, describe("The number of older events of this message's batch that were discarded.")]
+    fate: FateOut | UnsetType = UNSET
+
+
+class CompletionOut(msgspec.Struct):
+    """A message's current or final state."""
+
+    message_id: Id
+    state: Annotated[str, describe(enum=["ready", "leased", "delayed", "dead", "gone"])]
+    reason: Annotated[str, describe("Why it was dead-lettered.")] | UnsetType = UNSET
+    note: (
+        Annotated[str, describe("Its consumer's progress or result. A `monitor` key does not get it.")] | UnsetType
+    ) = UNSET
+    fate: FateOut | UnsetType = UNSET
+
+
+class ReasonOut(msgspec.Struct):
+    """A reason why a message cannot be delivered now."""
+
+    code: str
+    until: Time | UnsetType = UNSET
+    detail: str | UnsetType = UNSET
+
+
+class ReasonsOut(msgspec.Struct):
+    """All reasons why a message cannot be delivered now. If there are none, it is only waiting for its turn."""
+
+    message_id: Id
+    state: Annotated[str, describe(enum=["ready", "leased", "delayed", "dead"])]
+    reasons: list[ReasonOut]
+
+
+async def list_messages(request: web.Request) -> web.Response:
+    """List messages in any state, without leasing them."""
+    name = queue_name(request)
+    after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
+    limit = integer(request, "limit", 100, 1, BATCH_MESSAGES_MAX)
+    key = request.query.get("key")
+    if key is None:
+        operation: Browse | FindMessages = Browse(name, after, limit)
+    else:
+        check_text(key, KEY_BYTES_MAX, "key")
+        operation = FindMessages(name, key, after, limit)
+    (page, block), headers = await query(request, operation)
+    raw = wants_msgpack(request)
+    found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
+    messages = [listed_message(listed, stored, raw=raw) for listed, stored in found]
+    is_large = len(block) > INLINE_BYTES and not raw
+    document = await encode_list("messages", messages) if is_large else {"messages": messages}
+    return respond(request, document, headers=headers)
+
+
+def _given(params: ChangeIn | PackedChangeIn) -> dict[str, Any]:
+    named = {name: getattr(params, name) for name in params.__struct_fields__}
+    return {name: value for name, value in named.items() if value is not UNSET}
+
+
+def _message_id(request: web.Request) -> int:
+    return path_number(request, "message_id", "Use the message_id that the send returned.")
+
+
+async def get_message(request: web.Request) -> web.Response:
+    """Get a message in any state, without leasing it."""
+    (page, block), headers = await query(
+        request, GetMessage(queue_name(request), _message_id(request)), as_problem=_not_found(request)
+    )
+    (stored,) = messages_in(block, 1)
+    message = listed_message(page.messages[0], stored, raw=wants_msgpack(request))
+    if len(block) > INLINE_BYTES and not wants_msgpack(request):
+        return respond(request, msgspec.Raw(await encode_document(message)), headers=headers)
+    return respond(request, message, headers=headers)
+
+
+async def change_message(request: web.Request) -> web.Response:
+    """Change a message that is not leased."""
+    queue, message_id = queue_name(request), _message_id(request)
+    params = await read_either(request, ChangeIn, PackedChangeIn)
+    given = _given(params)
+    if not given:
+        remedy = f"Give at least one of {', '.join(params.__struct_fields__)}."
+        raise invalid("$", "there is nothing to change", remedy)
+    check_due_time(params.delay_ms, params.at, "$")
+    if "at" in given:
+        given["at_ms"] = read_time(given.pop("at"), "$.at")
+    if given.keys() & {"attributes", "attribute_types"}:
+        given = {name: value for name, value in given.items() if not name.startswith("attribute")}
+        given["properties"] = await _new_properties(request, queue, message_id, params)
+    await submit(request, ChangeMessage(queue, message_id, **given), as_problem=partial(refused, place="$"))
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def _new_properties(
+    request: web.Request, queue: str, message_id: int, params: ChangeIn | PackedChangeIn
+) -> bytes | None:
+    """Return the message's properties with new attributes. The other properties describe the body and never change."""
+    try:
+        _, block = await submit(request, GetMessage(queue, message_id))
+    except Problem as problem:
+        if problem.status != 404 or "Idempotency-Key" not in request.headers:
+            raise
+        # This may be a retry of a change that succeeded before the message was removed. The rules remember its outcome.
+        return None
+    (stored,) = messages_in(block, 1)
+    return encode_attributes(decode_properties(stored.properties), params, "$")
+
+
+async def cancel_message(request: web.Request) -> web.Response:
+    """Delete a message in any state."""
+    await submit(request, CancelMessage(queue_name(request), _message_id(request)))
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def get_message_history(request: web.Request) -> web.Response:
+    """Get a message's history."""
+    message_id = _message_id(request)
+    operation = GetHistory(queue_name(request), message_id)
+    (history, _), headers = await query(request, operation, as_problem=_not_found(request))
+    events = [_event(event, request[GRANT]) for event in history.events]
+    out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
+    if history.final_state is not None:
+        out.fate = fate_out(redact(history.final_state, request[GRANT]))
+    return respond(request, out, headers=headers)
+
+
+async def await_message(request: web.Request) -> web.Response:
+    """Wait until a message is acked, dead-lettered or removed, and return its state."""
+    name, key = queue_name(request), request.query.get("key", "")
+    message_id = integer(request, "message_id", 0, 1, MESSAGE_ID_MAX)
+    if bool(key) == bool(message_id):
+        raise invalid("message_id", "exactly one of message_id and key is required", "Send one of them.")
+    check_text(key, KEY_BYTES_MAX, "key", empty=True)
+    operation = AwaitCompletion(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
+    as_problem = _not_found(request)
+    reply = await request.config_dict[DRAIN].poll(
+        operation, lambda attempt: submit(request, attempt, as_problem=as_problem)
+    )
+    found = reply.outcome
+    out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
+    # A note may hold the message's result, so it is for the producer and for keys that can read the message.
+    if found.note is not None and any(request[GRANT].allows(Need(right, name)) for right in (Right.SEND, Right.READ)):
+        out.note = found.note
+    if found.final_state is not None:
+        out.fate = fate_out(redact(found.final_state, request[GRANT]))
+    return respond(request, out)
+
+
+def _not_found(request: web.Request) -> Callable[[Refused], Problem]:
+    return partial(not_found, grant=request[GRANT])
+
+
+def _event(event: Event, grant: Grant) -> EventOut:
+    out = EventOut(timestamp(event.at_ms), event.what, reason=event.why or UNSET)
+    if event.what not in QUEUE_EVENTS:
+        out.consumer = event.who or UNSET
+    elif grant.sees(event.who):
+        out.queue, out.message_id = event.who or UNSET, event.message_id or UNSET
+    return out
+
+
+async def explain_message(request: web.Request) -> web.Response:
+    """Explain why a message is not being delivered."""
+    message_id = _message_id(request)
+    (found, _), headers = await query(
+        request, ExplainMessage(queue_name(request), message_id), as_problem=_not_found(request)
+    )
+    reasons = [
+        ReasonOut(reason.code, timestamp(reason.until_ms) if reason.until_ms else UNSET, reason.detail or UNSET)
+        for reason in found.reasons
+    ]
+    reasons += [ReasonOut(LEGACY_REASONS[r.code], r.until, r.detail) for r in reasons if r.code in LEGACY_REASONS]
+    if found.state in ("ready", "delayed"):
+        reasons += await _push_reasons(request)
+    return respond(request, ReasonsOut(message_id, found.state, reasons), headers=headers)
+
+
+async def _push_reasons(request: web.Request) -> list[ReasonOut]:
+    if router_of(request).status().level < PUSH_LEVEL:
+        return []
+    try:
+        found = (await continue_local_read(request, GetPushTarget(queue_name(request)))).outcome
+    except ClusterError:  # this node's replica is down, and the leader has given the other reasons
+        return []
+    if isinstance(found, Refused) or (health := found.target.health).state not in ("disabled", "probing", "throttled"):
+        return []
+    until = timestamp(health.resume_ms) if health.state == "throttled" else UNSET
+    return [ReasonOut(f"push_{health.state}", until, health.reason or UNSET)]
+
+
+_MESSAGE = "/v1/queues/{queue}/messages/{message_id}"
+_WITH_KEY = in_query(
+    "key", {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}, "Only messages that were sent with this key."
+)
+_LIST = [_WITH_KEY, AFTER_ID, LIMIT, CONSISTENCY]
+_AWAIT_PARAMETERS = [
+    in_query("message_id", {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}, "The message to wait for."),
+    in_query(
+        "key",
+        {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
+        "Wait for the latest message with this key.",
+    ),
+    in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "The longest time to wait."),
+]
+ROUTES = (
+    Route("GET", "/v1/queues/{queue}/messages", list_messages, Right.READ, None, {200: PageOut}, _LIST),
+    Route("GET", "/v1/queues/{queue}/await", await_message, Right.LOOK, None, {200: CompletionOut}, _AWAIT_PARAMETERS),
+    Route("GET", _MESSAGE, get_message, Right.READ, None, {200: ListedOut}, [CONSISTENCY]),
+    Route("PATCH", _MESSAGE, change_message, Right.MANAGE, ChangeIn, {204: None}, [KEY]),
+    Route("DELETE", _MESSAGE, cancel_message, Right.MANAGE, None, {204: None}, [KEY]),
+    Route("GET", f"{_MESSAGE}/history", get_message_history, Right.LOOK, None, {200: HistoryOut}, [CONSISTENCY]),
+    Route("GET", f"{_MESSAGE}/why", explain_message, Right.LOOK, None, {200: ReasonsOut}, [CONSISTENCY]),
+)

@@ -1,0 +1,159 @@
+"""The simple API: send, receive, ack and list on the queue `default`, which is created on first use."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Literal, TypedDict
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.message_format import decode_message
+from trimaran.api.gateway.receipts import new_token, read_receipts
+from trimaran.api.gateway.submit import submit
+from trimaran.api.http.encoder import encode_list
+from trimaran.api.http.fields import Id, Time
+from trimaran.api.http.problem import Problem
+from trimaran.api.http.request import (
+    MESSAGE_ID_MAX,
+    RequestBody,
+    idempotency_key,
+    integer,
+    read,
+    respond,
+    wants_msgpack,
+)
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.receive import delivered
+from trimaran.api.native.messages.settle import settle
+from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage.block import encode_block, messages_in
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.messages import Browse
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Ack
+from trimaran.storage.rights import Right
+from trimaran.storage.settings import QueueSettings
+
+QUEUE = "default"
+
+
+class SimpleMessage(RequestBody):
+    """A message to send to the queue `default`."""
+
+    encoded_bytes_max = OPERATION_BYTES_MAX
+    message: str
+
+
+class SimpleAck(RequestBody):
+    """A message to ack."""
+
+    receipt: str
+
+
+class SimpleSent(msgspec.Struct):
+    """A message that was sent."""
+
+    message_id: Id
+    timestamp: Time
+
+
+class SimpleListed(TypedDict):
+    """A message in the queue."""
+
+    message_id: Id
+    content: str
+    timestamp: Time
+
+
+class SimpleReceived(TypedDict, total=False):
+    """A received message, or an empty object if none was available."""
+
+    message_id: Id
+    content: str
+    timestamp: Time
+    receipt: str
+
+
+class SimplePage(TypedDict):
+    """Messages in the queue."""
+
+    messages: list[SimpleListed]
+
+
+class SimpleAcked(msgspec.Struct):
+    """The result for a receipt."""
+
+    receipt: str
+    status: Literal["acked", "stale", "invalid"]
+
+
+async def _on_default(request: web.Request, operation: Returns[OutcomeT], block: bytes = b"") -> Reply[OutcomeT]:
+    try:
+        return await submit(request, operation, block)
+    except Problem as problem:
+        if problem.status != 404:
+            raise
+    await submit(request, PutQueue(QUEUE, QueueSettings()), keyed=False)
+    return await submit(request, operation, block)
+
+
+async def send_to_default(request: web.Request) -> web.Response:
+    """Send a message to the default queue."""
+    text = (await read(request, SimpleMessage)).message
+    block = encode_block([(text.encode(), b"")])
+    sent = (await _on_default(request, Send(QUEUE, 1), block)).outcome
+    return respond(request, SimpleSent(sent.message_id, timestamp(sent.at_ms)), 201)
+
+
+async def receive_from_default(request: web.Request) -> web.Response:
+    """Receive the next available message, or {} if there is none."""
+    outcome, block = await _on_default(request, Receive(QUEUE, 1, 0, new_token()))
+    found = delivered(outcome, block, raw=False)
+    if not found:
+        return respond(request, {})
+    message = found[0]
+    return respond(request, {**_simple_form(message), "receipt": message["receipt"]})
+
+
+async def list_default(request: web.Request) -> web.Response:
+    """List the messages in the default queue, one page at a time."""
+    after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
+    limit = integer(request, "limit", BATCH_MESSAGES_MAX, 1, BATCH_MESSAGES_MAX)
+    page, block = await _on_default(request, Browse(QUEUE, after, limit))
+    found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
+    messages = [
+        _simple_form({"message_id": m.message_id, **decode_message(p, raw=False), "timestamp": timestamp(m.sent_ms)})
+        for m, p in found
+    ]
+    return respond(
+        request, {"messages": messages} if wants_msgpack(request) else await encode_list("messages", messages)
+    )
+
+
+async def ack_to_default(request: web.Request) -> web.Response:
+    """Ack a message that was received."""
+    text = (await read(request, SimpleAck)).receipt
+    claims = read_receipts([text]).claims
+    idempotency_key(request)  # validate the header even if no operation is submitted
+    stale = await settle(partial(submit, request), claims, lambda piece: Ack(QUEUE, piece), request.config_dict[CLIENT])
+    return respond(request, SimpleAcked(text, "stale" if stale else "acked" if claims else "invalid"))
+
+
+def _simple_form(message: dict[str, Any]) -> dict[str, Any]:
+    content = message["body"] if "body" in message else message["body_base64"]
+    return {"message_id": message["message_id"], "content": content, "timestamp": message["timestamp"]}
+
+
+ROUTES = (
+    Route("POST", "/send_message", send_to_default, Right.SEND, SimpleMessage, {201: SimpleSent}, [KEY]),
+    Route("GET", "/receive_message", receive_from_default, Right.RECEIVE, None, {200: SimpleReceived}, [KEY]),
+    Route("GET", "/messages", list_default, Right.READ, None, {200: SimplePage}, [AFTER_ID, LIMIT]),
+    Route("POST", "/ack_message", ack_to_default, Right.RECEIVE, SimpleAck, {200: SimpleAcked}, [KEY]),
+)

@@ -1,0 +1,56 @@
+"""Problems of backups and restores: an overdue backup, and a restored cluster that is still paused."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from aiohttp import web
+
+from trimaran.api.gateway.submit import continue_local_read
+from trimaran.api.http.times import timestamp
+from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
+from trimaran.storage.operations.refusals import Refused
+
+MISSED_INTERVALS = 3
+"""A backup is overdue after this many intervals without one. The alert TrimaranBackupOverdue uses the same number."""
+
+RESUME_REMEDY = "Check the queues, raise retention_ms where restored messages would expire, and resume the cluster."
+INCOMPLETE_RESTORE_REMEDY = (
+    "It can be resumed once every shard has a leader. If a node was started without a restore, or was restored without "
+    "the first node's --restore-id, no forced recovery is needed: stop all nodes, keep their data elsewhere, and "
+    "restore all of them again."
+)
+
+
+async def read_backup_status(request: web.Request) -> BackupStatus:
+    """Read the status from this node's replica. It is empty below level 8. Raises `ClusterError`."""
+    outcome = (await continue_local_read(request, GetBackupStatus())).outcome
+    return BackupStatus() if isinstance(outcome, Refused) else outcome
+
+
+def _is_outage(found: Finding) -> bool:
+    return found.code == "no-majority" or (found.code.startswith("shard-") and found.code.endswith("-unavailable"))
+
+
+def backup_problems(status: BackupStatus, now_ms: int, others: Iterable[Finding]) -> Iterator[Finding]:
+    """Yield a finding if the cluster is paused, and one if a backup is overdue. `others` are the known problems."""
+    restore, backup = status.restore, status.backup
+    if restore is not None and restore.is_paused:
+        what = (
+            f"The cluster was restored to {timestamp(restore.restored_to_ms)} and is paused: "
+            "messages cannot be sent or received"
+        )
+        if any(map(_is_outage, others)):
+            yield Finding("cluster-paused", "critical", what, INCOMPLETE_RESTORE_REMEDY)
+        else:
+            yield Finding("cluster-paused", "critical", what, RESUME_REMEDY, "trimaran cluster resume")
+    if backup is not None and backup.every_ms:
+        overdue_ms = backup.at_ms + MISSED_INTERVALS * backup.every_ms
+        if now_ms > overdue_ms:
+            what = f"The backup is overdue: the last one was taken at {timestamp(backup.at_ms)}"
+            remedy = (
+                "Check the log of trimaran backup run, and start it again. "
+                "If backups were stopped on purpose, run trimaran cluster forget-backups."
+            )
+            yield Finding("backup-overdue", "warning", what, remedy, since_ms=overdue_ms)

@@ -1,0 +1,326 @@
+"""`GET /v1/problems`: the current problems, most severe first, each with its start time and a remedy.
+
+The console, `trimaran doctor` and the metric `trimaran_problems` use the same list. `cluster.diagnosis` finds the
+cluster's problems, which are all that `/readyz?verbose=1` shows. This module and `stuck` find those of the queues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Container, Iterator
+from itertools import chain
+from operator import attrgetter
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from trimaran.api.gateway.context import CLIENT, CONTEXT
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.request import respond
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.overview.backups import backup_problems, read_backup_status
+from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.push import allow_list_problems, target_problems, visible_targets
+from trimaran.api.native.overview.queue_table import Queues, visible_queues
+from trimaran.api.native.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
+from trimaran.api.openapi.route import Route
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.encryption import Encryption
+from trimaran.cluster.diagnosis.problems import Finding, Severity, sort_by_severity
+from trimaran.storage.operations.backup import BackupStatus
+from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.records.push import PushTarget
+from trimaran.storage.rights import Right
+from trimaran.storage.settings import MINUTE_MS
+
+BACKLOG_AGE_MS = 15 * MINUTE_MS
+"""How long a message may be ready before that is reported. The alert TrimaranQueueOld uses the same threshold."""
+_DEAD_LETTER_REMEDY = "Check the reasons, fix the cause, and then redrive the messages."
+CHECK_INTERVAL_S = 1.0
+"""The interval between background checks, and so the precision of a problem's start time."""
+PER_CODE_MAX = 10
+"""The maximum number of listed problems per code, so that a thousand backlogs do not hide the one full queue."""
+
+
+class ProblemFoundOut(msgspec.Struct, kw_only=True):
+    """A current or imminent problem."""
+
+    code: str
+    severity: Annotated[
+        Severity,
+        describe(
+            "critical: requests are failing. warning: may become critical after another failure or some hours. "
+            "note: for information."
+        ),
+    ]
+    what: str
+    remedy: str
+    command: Annotated[str, describe("A command that fixes the problem or shows details.")] | UnsetType = UNSET
+    since: Annotated[Time, describe("When the problem began; omitted if unknown.")] | UnsetType = UNSET
+    node: str | UnsetType = UNSET
+    queue: str | UnsetType = UNSET
+    message_id: Id | UnsetType = UNSET
+    schedule: str | UnsetType = UNSET
+
+
+class ProblemsOut(msgspec.Struct):
+    """The problems, most severe first. The list is empty if the cluster is healthy."""
+
+    problems: list[ProblemFoundOut]
+    more: Annotated[dict[str, Count], describe("The number of further problems that are not listed, by code.")]
+
+
+async def dead_letters(queues: Queues) -> dict[str, int]:
+    """Count the dead letters by the queue that holds them."""
+    return {
+        queue.queue: count
+        async for batch in in_batches(await _suspects(queues))
+        for queue in batch
+        if (count := queue.dead + (_held(queue) if queue.queue in queues.sources else 0))
+    }
+
+
+async def _suspects(queues: Queues) -> list[QueueInfo]:
+    """Return the queues that may have a problem other than a backlog."""
+    both = chain(queues.at_risk, filter(None, map(queues.by_name.get, queues.sources)))
+    return list({queue.queue: queue async for batch in in_batches(both) for queue in batch}.values())
+
+
+def _held(queue: QueueInfo) -> int:
+    return queue.ready + queue.leased + queue.delayed
+
+
+def problems_of(queues: Queues, name: str, now_ms: int, stuck: StuckWork) -> list[Finding]:
+    """Return all problems of one queue. `stuck` must cover only that queue."""
+    own = [queues.by_name[name]] if name in queues.by_name else []
+    overdue = _overdue(queues, own, now_ms, stuck.blocking)
+    return sort_by_severity([*map(_backlog, overdue), *_other_problems(queues, own), *stuck.findings()])
+
+
+async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = ()) -> tuple[list[Finding], int]:
+    """Find the queues that are full, have an old backlog, or hold dead letters.
+
+    When consumers fail, all queues may have a backlog at the same time. Findings are therefore built only for the
+    oldest backlogs, and the number of the remaining ones is returned as well.
+    """
+    worst, count = list[QueueInfo](), 0
+    async for batch in in_batches(queues.all):
+        if overdue := _overdue(queues, batch, now_ms, blocked):
+            worst, count = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:PER_CODE_MAX], count + len(overdue)
+    others = [found async for batch in in_batches(await _suspects(queues)) for found in _other_problems(queues, batch)]
+    return [*map(_backlog, worst), *others], count - len(worst)
+
+
+def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
+    """Select the queues whose messages have waited too long.
+
+    Dead-letter queues are exempt, and so are the `blocked` queues, which get a more specific finding.
+    """
+    before_ms = now_ms - BACKLOG_AGE_MS
+    old = (queue for queue in batch if 0 < queue.oldest_ms < before_ms)
+    return [queue for queue in old if queue.queue not in queues.sources and queue.queue not in blocked]
+
+
+def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]:
+    """Yield the problems of `batch` other than backlogs. `_suspects` must return every queue that can match here."""
+    for queue in batch:
+        name, held = queue.queue, _held(queue)
+        if full := _full(queue, held + queue.dead):
+            what = (
+                f"{name} is full and refuses messages: it has reached its {full} of {getattr(queue.settings, full):,}"
+            )
+            remedy = "Let its consumers catch up, purge it, or raise the limit."
+            command = f"trimaran queues set {name} {full}=…"
+            yield Finding("queue-full", "critical", what, remedy, command, queue=name)
+        if name in queues.sources and held:
+            sources = _names(queues.sources[name])
+            what = f"{name} holds {_dead_letters(held)} from {sources}"
+            yield Finding(
+                "dead-letters",
+                "warning",
+                what,
+                _DEAD_LETTER_REMEDY,
+                _reasons(name),
+                queue=name,
+                since_ms=queue.oldest_ms,
+            )
+        if queue.dead:
+            what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"
+            yield Finding("dead-letters", "warning", what, _DEAD_LETTER_REMEDY, _reasons(name), queue=name)
+        target = queue.settings.dead_letter_queue
+        if target is not None and target not in queues.by_name:
+            what = f"The dead-letter queue of {name} does not exist, or your key cannot see it: {target}"
+            remedy = "Create it. Until then, dead letters stay in their source queue."
+            yield Finding("no-dead-letter-queue", "note", what, remedy, f"trimaran queues create {target}", queue=name)
+
+
+def _full(queue: QueueInfo, held: int) -> str:
+    """Return the name of the limit that makes the queue refuse messages, or an empty string."""
+    settings = queue.settings
+    if settings.overflow != "reject":
+        return ""
+    if 0 < settings.messages_max <= held:
+        return "messages_max"
+    return "bytes_max" if 0 < settings.bytes_max <= queue.bytes else ""
+
+
+def _backlog(queue: QueueInfo) -> Finding:
+    name = queue.queue
+    cause, remedy, command = _backlog_advice(queue)
+    what = f"{queue.ready:,} {_messages(queue.ready)} waiting in {name}: {cause}"
+    return Finding("queue-waits", "warning", what, remedy, command, queue=name, since_ms=queue.oldest_ms)
+
+
+def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
+    """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
+    settings, change = queue.settings, f"trimaran queues set {queue.queue}"
+    explain = f"trimaran message list {queue.queue}"
+    if settings.paused:
+        return "it is paused", "Resume it when its consumers may continue.", f"trimaran queues resume {queue.queue}"
+    if 0 < settings.concurrency_max <= queue.leased:
+        cause = f"its concurrency_max of {settings.concurrency_max:,} is reached"
+        return cause, "Raise the limit, or process messages faster.", f"{change} concurrency_max=…"
+    limits = [name for name in ("rate", "group_rate") if getattr(settings, name)]
+    if queue.leased:
+        limits += [name for name in ("group_concurrency_max", "single_active", "fifo") if getattr(settings, name)]
+    if limits:
+        cause = f"{_count_leased(queue)}, and its settings limit deliveries ({', '.join(limits)})"
+        remedy = "Run trimaran message why on the first ready message. If it names no limit, start more consumers."
+        return cause, remedy, explain
+    if queue.leased:
+        cause = f"{_count_leased(queue)}, and its consumers do not keep up"
+        return cause, "Start more consumers, or have them receive and ack in batches.", ""
+    remedy = "Start its consumers. If they are running, check their filters, and run trimaran message why on a message."
+    return "no consumer is receiving", remedy, explain
+
+
+def _count_leased(queue: QueueInfo) -> str:
+    return f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
+
+
+def _reasons(queue: str) -> str:
+    return f"trimaran redrive reasons {queue}"
+
+
+def _dead_letters(count: int) -> str:
+    return "1 dead letter" if count == 1 else f"{count:,} dead letters"
+
+
+def _messages(count: int) -> str:
+    return "message is" if count == 1 else "messages are"
+
+
+def _names(names: list[str]) -> str:
+    return ", ".join(names[:3]) + (f" and {len(names) - 3} others" if len(names) > 3 else "")
+
+
+def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Finding]:
+    """This is a note, because a warning would change the exit code of `doctor` for clusters of earlier releases."""
+    if queues and Encryption(client.status(), client.shard_0.self_checks()).state == "off":
+        what = f"Server-side encryption was requested for {_names(queues)}, but the storage is not encrypted"
+        remedy = "The SQS attributes do not turn it on. Give every node a --storage-key."
+        yield Finding("encryption-off", "note", what, remedy, "trimaran encryption status")
+
+
+class Problems:
+    """The most severe problems of each code, and the total counts."""
+
+    def __init__(self, found: list[Finding]) -> None:
+        self.worst: list[Finding] = []
+        self.counts: Counter[tuple[str, Severity]] = Counter()
+        """The number of problems by code and severity."""
+        self.queues, self.stuck, self.backup_status = Queues(), StuckWork(), BackupStatus()
+        """The data that the findings are based on. The metrics export parts of it."""
+        self.push_targets: list[PushTarget] = []
+        self.add(found)
+
+    def add(self, found: list[Finding]) -> None:
+        """Count the findings, and keep those that are among the most severe of their code."""
+        self.counts.update((each.code, each.severity) for each in found)
+        ranked, per_code = sort_by_severity(self.worst + found), Counter[str]()
+        self.worst = []
+        for each in ranked:
+            per_code[each.code] += 1
+            if per_code[each.code] <= PER_CODE_MAX:
+                self.worst.append(each)
+
+    @property
+    def more(self) -> dict[str, int]:
+        """The number of findings that were not kept, by code."""
+        per_code = Counter[str]()
+        for (code, _), count in self.counts.items():
+            per_code[code] += count
+        return {code: count - PER_CODE_MAX for code, count in per_code.items() if count > PER_CODE_MAX}
+
+
+async def find_problems(request: web.Request) -> Problems:
+    """Find all problems that the request's key may see. Raises `Problem`."""
+    now_ms = time.time_ns() // 1_000_000
+    try:
+        queues = await visible_queues(request)
+        stuck = await visible_stuck_work(request, now_ms)
+        backup_status = await read_backup_status(request)
+        targets = await visible_targets(request)
+        signing_problems = await request.config_dict[CONTEXT].signing_keys.problems()
+    except ClusterError as error:
+        return without_queues(request.config_dict[CLIENT], error)
+    cluster_problems = request.config_dict[CLIENT].problems()
+    problems = Problems(
+        [*cluster_problems, *signing_problems, *backup_problems(backup_status, now_ms, cluster_problems)]
+    )
+    problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
+    problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
+    problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
+    problems.push_targets, failing = targets, list(target_problems(targets))
+    found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *(each.queue for each in failing)})
+    async for batch in in_batches(chain(found, failing, stuck.findings())):
+        problems.add(batch)
+    if more_waiting:
+        problems.counts["queue-waits", "warning"] += more_waiting
+    return problems
+
+
+def without_queues(client: ShardRouter, error: ClusterError) -> Problems:
+    """Return the problems to report when the node's replica does not respond."""
+    remedy = "Query another node, or wait. GET /readyz?verbose=1 shows why this node is not ready."
+    unknown = Finding("queues-unknown", "note", f"This node cannot read its queues: {error.detail}", remedy)
+    return Problems([*client.problems(), unknown])
+
+
+async def track_start_times(client: ShardRouter) -> None:
+    """Check for problems periodically, so that their start times are known even if no client asks."""
+    while True:
+        client.problems()
+        await asyncio.sleep(CHECK_INTERVAL_S)
+
+
+def problem_out(found: Finding) -> ProblemFoundOut:
+    """Convert a finding to its HTTP representation."""
+    since = timestamp(found.since_ms) if found.since_ms else UNSET
+    message_id, schedule = (found.message_id, found.schedule) if isinstance(found, StuckFinding) else (0, "")
+    return ProblemFoundOut(
+        code=found.code,
+        severity=found.severity,
+        what=found.what,
+        remedy=found.remedy,
+        command=found.command or UNSET,
+        since=since,
+        node=found.node or UNSET,
+        queue=found.queue or UNSET,
+        message_id=message_id or UNSET,
+        schedule=schedule or UNSET,
+    )
+
+
+async def get_problems(request: web.Request) -> web.Response:
+    """List the current problems, most severe first, each with its start time and a remedy."""
+    problems = await find_problems(request)
+    return respond(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
+
+
+ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)

@@ -1,0 +1,75 @@
+"""Finds the problems of HTTP push: failing targets, and nodes whose allow-lists differ."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.submit import continue_local_read, router_of
+from trimaran.api.native.overview.queue_table import Cached
+from trimaran.api.push.stored_targets import UNREADABLE, all_pages
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.storage.levels import PUSH_LEVEL
+from trimaran.storage.operations.push.queries import ListPushTargets, PushTargetInfo, PushTargetList
+from trimaran.storage.records.push import PushTarget
+from trimaran.storage.subscription_queues import is_subscription_queue
+
+TARGETS = web.AppKey("push_targets", Cached[list[PushTargetInfo]])
+FAILING_STATES = ("failing", "probing", "disabled")
+
+
+async def visible_targets(request: web.Request) -> list[PushTarget]:
+    """Return the targets that the request's key may see, as recently read from this node. Raises `ClusterError`."""
+    if router_of(request).status().level < PUSH_LEVEL:
+        return []
+
+    async def read_after(name: str) -> PushTargetList:
+        page = (await continue_local_read(request, ListPushTargets(name))).outcome
+        return page if isinstance(page, PushTargetList) else PushTargetList([])
+
+    found = await request.config_dict[TARGETS].get(partial(all_pages, read_after))
+    return [each.target for each in found if request[GRANT].sees(each.target.queue)]
+
+
+def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:
+    """Yield a finding for each target that is failing or disabled."""
+    for target in targets:
+        name, health = target.queue, target.health
+        if health.state in FAILING_STATES:
+            verb = "is disabled" if health.state == "disabled" else "is failing"
+            what = f"The push target of {name} {verb}: {health.reason}"
+            yield Finding("push-failing", "warning", what, *_advice(target), queue=name, since_ms=health.since_ms)
+
+
+def _advice(target: PushTarget) -> tuple[str, str]:
+    name, is_sns = target.queue, is_subscription_queue(target.queue)
+    if target.health.reason == UNREADABLE:
+        remedy = f"Restore that seal key, or {'subscribe the endpoint' if is_sns else 'set the target'} again."
+        return remedy, "" if is_sns else f"trimaran push set {name} URL"
+    if target.health.state == "disabled":
+        return (
+            "Its messages are kept. Resume it when the endpoint is back.",
+            f"trimaran push resume {name}",
+        )
+    remedy = "Fix the cause. The next successful delivery clears this, and trimaran push resume ends the wait for it."
+    return remedy, f"trimaran push {'show' if is_sns else 'test'} {name}"
+
+
+def allow_list_problems(router: ShardRouter, *, has_targets: bool) -> Iterator[Finding]:
+    """Report settings under which deliveries depend on the node that leads."""
+    nodes: dict[str, list[str]] = {}
+    for name, checks in router.shard_0.self_checks().items():
+        if checks is not None and checks.http_port:  # older releases publish neither the port nor the list
+            nodes.setdefault(checks.push_allow, []).append(name)
+    remedy = "Give every node the same --push-allow, and restart the changed nodes one at a time."
+    if has_targets and "" in nodes:
+        what = f"Push is off on {', '.join(nodes[''])}, and the shards that such a node leads deliver to no push target"
+        yield Finding("push-off", "warning", what, remedy)
+    elif len(nodes) > 1:
+        groups = "; ".join(", ".join(names) for names in nodes.values())
+        what = f"--push-allow differs between these groups of nodes: {groups}"
+        yield Finding("push-allow-differs", "warning" if has_targets else "note", what, remedy)

@@ -1,0 +1,146 @@
+"""`GET /v1/search`: find queues, messages, producers and consumers by name, id or key.
+
+Within a single queue, messages can also be found by their content.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Literal, get_args
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.message_format import State
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.submit import authorize_local_read, continue_local_read
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.problem import refused
+from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name, integer, respond
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
+from trimaran.api.openapi.route import AFTER_ID, Route, in_query
+from trimaran.storage.limits import KEY_BYTES_MAX
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import Kind, ListRegistrations
+from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
+from trimaran.storage.rights import Right
+
+FOUND_MAX = 100
+"""The maximum number of results of each kind. More than that calls for a narrower search."""
+QUERIES_MAX = 400
+"""The maximum number of content queries per request, which keeps it under about a second. The client continues."""
+_MESSAGE_REFERENCE = re.compile(r"(?:(?P<queue>[A-Za-z0-9_.-]+)/)?(?P<id>[0-9]{1,16})", re.ASCII)
+
+
+class FoundMessageOut(msgspec.Struct):
+    """A message that matches the search."""
+
+    queue: str
+    message_id: Id
+    state: State
+    timestamp: Time
+    by: Annotated[
+        Literal["id", "key", "consumer", "content"], describe("The part that matched; consumer means its lease holder.")
+    ]
+    excerpt: Annotated[str, describe("The content around the match.")] | UnsetType = UNSET
+
+
+class SearchOut(msgspec.Struct):
+    """The results of a search."""
+
+    queues: Annotated[list[str], describe("Queues whose names contain the text.")]
+    messages: list[FoundMessageOut]
+    producers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
+    consumers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
+    after: Annotated[Count, describe("The last id searched. Pass it back to continue.")] | UnsetType = UNSET
+
+
+async def search(request: web.Request) -> web.Response:
+    """Find queues, messages, producers and consumers, in all queues that the key may see."""
+    text = request.query.get("text", "").strip()
+    check_text(text, KEY_BYTES_MAX, "text")
+    if (within := request.query.get("queue")) is not None:
+        after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
+        return respond(request, await _search_content(request, within, text, after))
+    part, visible = text.lower(), await visible_queues(request)
+    queues = await _find_queues(visible, part)
+    messages = [_message_out(each) for each in await _find_messages(request, text)]
+    producers, consumers = [await _find_registrations(request, kind, part) for kind in get_args(Kind)]
+    return respond(request, SearchOut(queues, messages, producers, consumers))
+
+
+def _message_out(found: FoundMessage) -> FoundMessageOut:
+    sent, excerpt = timestamp(found.sent_ms), found.excerpt or UNSET
+    return FoundMessageOut(found.queue, found.message_id, found.state, sent, found.by, excerpt)  # type: ignore[arg-type]
+
+
+async def _search_content(request: web.Request, queue: str, text: str, after: int) -> SearchOut:
+    check_existing_name(queue, "queue")
+    wanted = authorize_local_read(request, SearchContent(queue, text, after))
+    out = SearchOut([], [], [], [])
+    for _ in range(QUERIES_MAX):
+        page = (await continue_local_read(request, wanted)).outcome
+        if isinstance(page, Refused):
+            raise refused(page)
+        out.messages += map(_message_out, page.messages[: FOUND_MAX - len(out.messages)])
+        if len(out.messages) == FOUND_MAX:
+            return msgspec.structs.replace(out, after=out.messages[-1].message_id)
+        if page.is_complete:
+            return out
+        wanted = msgspec.structs.replace(wanted, after=page.upto)
+    return msgspec.structs.replace(out, after=wanted.after)
+
+
+async def _find_queues(queues: Queues, part: str) -> list[str]:
+    """Return the queue names that contain `part`: exact matches first, then prefixes, then the rest."""
+    equal, beginning, others = list[int](), list[int](), list[int]()
+    async for batch in in_batches(queues.containing(part)):
+        for index in batch:
+            name = queues.lower_names[index]
+            (equal if name == part else beginning if name.startswith(part) else others).append(index)
+    return [queues.all[index].queue for index in (equal + beginning + others)[:FOUND_MAX]]
+
+
+async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
+    """Find the messages that are leased by a consumer of this name, or that have this key or id."""
+    searches = [SearchMessages(text, "consumer"), SearchMessages(text, "key")]
+    if request[GRANT].missing(searches[0]) is not None:
+        return []  # the key may not read messages
+    if (reference := _MESSAGE_REFERENCE.fullmatch(text)) and 0 < int(reference["id"]) <= MESSAGE_ID_MAX:
+        searches.append(SearchMessages(text, "id", int(reference["id"]), reference["queue"] or ""))
+    found = list[FoundMessage]()
+    for wanted in map(request[GRANT].bound, searches):
+        start: int | None = wanted.start
+        while start is not None and len(found) < FOUND_MAX:
+            page = await read_local(request, msgspec.structs.replace(wanted, start=start))
+            found += page.messages
+            start = page.next_start
+    return sorted(found[:FOUND_MAX], key=lambda each: each.queue)
+
+
+async def _find_registrations(request: web.Request, kind: Kind, part: str) -> list[str]:
+    found, wanted = list[str](), request[GRANT].bound(ListRegistrations(kind))
+    while len(found) < FOUND_MAX:
+        page = await read_local(request, wanted)
+        if not page.registrations:
+            break
+        found += [party.id for party in page.registrations if part in f"{party.id}\n{party.name}".lower()]
+        wanted = msgspec.structs.replace(wanted, after=page.registrations[-1].id)
+    return found[:FOUND_MAX]
+
+
+_TEXT = in_query(
+    "text",
+    {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
+    "A message id, QUEUE/ID, a message key, a consumer name, or part of a queue name.",
+)
+_QUEUE = in_query(
+    "queue",
+    {"type": "string"},
+    "Search the bodies, keys and attributes of this queue's messages instead. ASCII case is ignored.",
+)
+ROUTES = (Route("GET", "/v1/search", search, Right.LOOK, None, {200: SearchOut}, [_TEXT, _QUEUE, AFTER_ID]),)

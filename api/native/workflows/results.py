@@ -1,0 +1,114 @@
+"""Storing the result of a step, and reading the input of a step or the result of a workflow."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.message_options import check_text
+from trimaran.api.gateway.receipts import read_receipt
+from trimaran.api.gateway.submit import submit
+from trimaran.api.http.fields import describe, text
+from trimaran.api.http.problem import SERVER, invalid
+from trimaran.api.http.request import RequestBody, choice, integer, path_number, queue_name, read, respond
+from trimaran.api.native.workflows.state import (
+    PATH,
+    START,
+    START_MAX,
+    FailedStepOut,
+    Next,
+    failed_step,
+    find_authorized,
+)
+from trimaran.api.openapi.route import KEY, Route, in_query
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage.block import encode_block, messages_in
+from trimaran.storage.limits import NOTE_BYTES_MAX, OPERATION_BYTES_MAX, WORKFLOW_RESULT_BYTES_MAX
+from trimaran.storage.operations.workflows.commands import CompleteStep
+from trimaran.storage.operations.workflows.queries import ReadStepInput, ReadWorkflowResult, ResultPage
+from trimaran.storage.rights import Need, Right
+
+
+class CompleteStepIn(RequestBody):
+    """A step that has succeeded."""
+
+    encoded_bytes_max = OPERATION_BYTES_MAX
+    receipt: str
+    result: Annotated[str, text(WORKFLOW_RESULT_BYTES_MAX, "The step's result.", least=0)] | UnsetType = UNSET
+    note: Annotated[str, text(NOTE_BYTES_MAX, "A note on the message, as in an ack.", least=0)] | UnsetType = UNSET
+
+    def members(self) -> int:
+        """Count the given fields."""
+        return 1 + (self.result is not UNSET) + (self.note is not UNSET)
+
+
+class ResultItemOut(msgspec.Struct):
+    """A part of a result, with at most one field. Without any, it stands for a step whose result is not stored."""
+
+    result: Annotated[str, describe("The result of a step.")] | UnsetType = UNSET
+    members: Annotated[int, describe("A group. The results of this many members follow.")] | UnsetType = UNSET
+    failure: FailedStepOut | UnsetType = UNSET
+
+
+class ResultPageOut(msgspec.Struct):
+    """A page of a result. That of a chain is the result of its last member."""
+
+    items: list[ResultItemOut]
+    next: Next | UnsetType = UNSET
+
+
+async def complete_step(request: web.Request) -> web.Response:
+    """Ack a workflow's step, and store its result."""
+    queue, params, block = queue_name(request), await read(request, CompleteStepIn), b""
+    if (receipt := read_receipt(params.receipt)) is None:
+        raise invalid("$.receipt", "not a valid receipt", "Send the receipt exactly as it was received.")
+    check_text(params.note or "", NOTE_BYTES_MAX, "$.note", empty=True)
+    if params.result is not UNSET:
+        check_text(params.result, WORKFLOW_RESULT_BYTES_MAX, "$.result", empty=True)
+        block = encode_block([(params.result.encode(), b"")])
+    note = None if params.note is UNSET else params.note
+    await submit(request, CompleteStep(queue, *receipt, bool(block), note), block)
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def get_step_input(request: web.Request) -> web.Response:
+    """Return the result of the predecessor of a workflow's step. This fails if the workflow was cancelled."""
+    message_id = path_number(request, "message_id", "Use the message_id that the receive returned.")
+    only_checks = choice(request, "check_only", "false", "true") == "true"
+    query = ReadStepInput(queue_name(request), message_id, integer(request, "start", 0, 0, START_MAX), only_checks)
+    return _respond_with_page(request, await submit(request, query))
+
+
+async def get_workflow_result(request: web.Request) -> web.Response:
+    """Return the result of a workflow that has succeeded. It needs the right to send or to read messages."""
+    start = integer(request, "start", 0, 0, START_MAX)
+    found = await find_authorized(request, Right.SEND if request[GRANT].allows(Need(Right.SEND)) else Right.READ)
+    query = ReadWorkflowResult(queue_name(request), found.workflow.id, start)
+    return _respond_with_page(request, await submit(request, query, is_counted=True))
+
+
+def _respond_with_page(request: web.Request, reply: Reply[ResultPage]) -> web.Response:
+    page = reply.outcome
+    values = messages_in(reply.block, sum(item.has_value for item in page.items))
+    items = [
+        ResultItemOut(
+            str(next(values).body, "utf-8") if item.has_value else UNSET,
+            UNSET if item.members is None else item.members,
+            UNSET if item.failure is None else failed_step(item.failure, request[GRANT]),
+        )
+        for item in page.items
+    ]
+    return respond(request, ResultPageOut(items, UNSET if page.resume is None else page.resume))
+
+
+_INPUT = "/v1/queues/{queue}/messages/{message_id}/input"
+_CHECK = in_query("check_only", {"type": "boolean", "default": False}, "Only check that the step may run.")
+ROUTES = (
+    Route("POST", "/v1/queues/{queue}/complete", complete_step, Right.RECEIVE, CompleteStepIn, {204: None}, [KEY]),
+    Route("GET", _INPUT, get_step_input, Right.READ, None, {200: ResultPageOut}, [START, _CHECK]),
+    Route("GET", PATH + "/result", get_workflow_result, Right.LOOK, None, {200: ResultPageOut}, [START]),
+)

@@ -1,0 +1,157 @@
+"""Uploading a workflow."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, UnsetType
+
+from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
+from trimaran.api.gateway.message_options import check_text, read_runs
+from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit
+from trimaran.api.gateway.tracing import attach_trace, trace_of
+from trimaran.api.http.fields import Count, QueueName, describe, text
+from trimaran.api.http.problem import Problem, invalid, refused
+from trimaran.api.http.request import RequestBody, check_queue, queue_name, read_either, respond, too_large
+from trimaran.api.native.workflows.state import PATH, workflow_id
+from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
+from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.block import encode_block
+from trimaran.storage.limits import HOLD_MS_MAX, OPERATION_BYTES_MAX, WORKFLOW_NAME_BYTES_MAX, WORKFLOW_NODES_MAX
+from trimaran.storage.operations import refusals
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
+from trimaran.storage.rights import Right
+
+TIMEOUT_MS = 10 * 60 * 1000
+_PLACE = "$.nodes[{position}]"
+_Label = Annotated[str, text(WORKFLOW_NAME_BYTES_MAX, "A label for the console.", least=0)]
+_Number = Annotated[int, msgspec.Meta(ge=0, le=WORKFLOW_NODES_MAX - 1)]
+
+
+class _Node(RequestBody):
+    chain: Annotated[_Number, describe("The next so many nodes run one after the other.")] | UnsetType = UNSET
+    group: Annotated[_Number, describe("The next so many nodes run in parallel.")] | UnsetType = UNSET
+    allow_failures: Annotated[bool, describe("The group succeeds even if members fail.")] = False
+    queue: Annotated[QueueName, describe("The step's queue. By default, that in the path.")] | UnsetType = UNSET
+    name: _Label = ""
+
+
+class WorkflowNodeIn(_Node):
+    """A chain, a group, or a step with a `message`. The numbers in `chain` and `group` include nested nodes."""
+
+    message: MessageIn | UnsetType = UNSET
+
+    def members(self) -> int:
+        """Count the given fields, and those of the message."""
+        own = 1 + self.allow_failures + (self.queue is not UNSET) + bool(self.name)
+        return own if self.message is UNSET else own + self.message.members()
+
+
+class PackedWorkflowNodeIn(_Node):
+    """A chain, a group or a step, in MessagePack."""
+
+    message: PackedMessageIn | UnsetType = UNSET
+
+
+class _Part(RequestBody, kw_only=True):
+    first: Annotated[_Number, describe("The number of nodes that earlier requests have uploaded.")] = 0
+    name: _Label = ""
+    total_bytes: Annotated[
+        int, msgspec.Meta(ge=0, le=2**50, description="About the size of all messages. Quotas reserve it at once.")
+    ] = 0
+    timeout_ms: Annotated[
+        int, msgspec.Meta(ge=1, le=HOLD_MS_MAX, description="An incomplete workflow waits this long for more nodes.")
+    ] = TIMEOUT_MS
+
+
+class WorkflowPartIn(_Part):
+    """Consecutive nodes of a workflow. The workflow's first node contains all others."""
+
+    encoded_bytes_max = OPERATION_BYTES_MAX
+    nodes: Batch[WorkflowNodeIn]
+
+    def members(self) -> int:
+        """Count the given fields, and those of the nodes."""
+        own = 1 + bool(self.first) + bool(self.total_bytes) + bool(self.name) + (self.timeout_ms != TIMEOUT_MS)
+        return own + sum([node.members() for node in self.nodes])
+
+
+class PackedWorkflowPartIn(_Part):
+    """Consecutive nodes of a workflow, in MessagePack."""
+
+    nodes: Batch[PackedWorkflowNodeIn]
+
+
+class WorkflowUploadedOut(msgspec.Struct):
+    """How many of a workflow's nodes are stored. It has started if all are."""
+
+    uploaded: Count
+    nodes: Count
+
+
+async def upload_workflow(request: web.Request) -> web.Response:
+    """Upload a workflow, or the next part of one. Repeating a request has no effect while the workflow is kept."""
+    queue, workflow = queue_name(request), workflow_id(request)
+    params = await read_either(request, WorkflowPartIn, PackedWorkflowPartIn)
+    check_text(params.name, WORKFLOW_NAME_BYTES_MAX, "$.name", empty=True)
+    given: Sequence[WorkflowNodeIn | PackedWorkflowNodeIn] = params.nodes
+    if trace := trace_of(request):
+        attach_trace(trace, [node.message for node in given if node.message is not UNSET])
+    nodes, messages = [], []
+    for position, node in enumerate(given):
+        if time_slice.is_used_up():
+            await time_slice.wait_for_next()
+        place = _PLACE.format(position=position)
+        nodes.append(_planned(node, place, queue))
+        if node.message is not UNSET:
+            messages.append(encode_message(node.message, f"{place}.message"))
+    operation = UploadWorkflow(queue, workflow, params.first, nodes, params.timeout_ms, params.name, params.total_bytes)
+    block = encode_block(messages)
+    if len(block) + len(msgspec.msgpack.encode(operation)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
+        raise too_large(OPERATION_BYTES_MAX)
+    stored = (await submit(request, operation, block, as_problem=_refused)).outcome
+    return respond(request, WorkflowUploadedOut(stored.uploaded, stored.size))
+
+
+def _planned(node: WorkflowNodeIn | PackedWorkflowNodeIn, place: str, default_queue: str) -> PlannedNode:
+    if [node.chain, node.group, node.message].count(UNSET) != 2:
+        raise invalid(place, "exactly one of chain, group and message is required", "Give one of them.")
+    if node.allow_failures and node.group is UNSET:
+        raise invalid(f"{place}.allow_failures", "only a group can allow failures", "Put the node into a group.")
+    if node.message is UNSET:
+        if node.queue is not UNSET or node.name:
+            raise invalid(place, "only a step has a queue and a name", "Give them to each step.")
+        if node.chain == 0:
+            raise invalid(f"{place}.chain", "a chain cannot be empty", "Give the number of nodes that are inside it.")
+        return PlannedNode("chain" if node.chain else "group", node.chain or node.group or 0, node.allow_failures)
+    queue = default_queue if node.queue is UNSET else node.queue
+    check_queue(queue, f"{place}.queue")
+    check_text(node.name, WORKFLOW_NAME_BYTES_MAX, f"{place}.name", empty=True)
+    options = next((run.options for run in read_runs([node.message], [f"{place}.message"])), None)
+    if options is not None and (options.key or options.dedup_id):
+        remedy = "Omit key, unique and dedup_id: each step gets a key of its own, and is enqueued once."
+        raise invalid(f"{place}.message", "a step cannot have a key or a dedup id", remedy)
+    return PlannedNode("step", queue=queue, name=node.name, options=options)
+
+
+def _refused(refusal: Refused) -> Problem:
+    problem = refused(refusal, _PLACE + ".message")
+    if refusal.code == refusals.WORKFLOW_INVALID:
+        field = _PLACE.format(position=refusal.position)
+        problem.document |= {"field": field, "detail": f"{field}: {refusal.detail}."}
+    elif refusal.code in (refusals.QUEUE_NOT_FOUND, refusals.QUEUE_FULL):
+        problem.document["detail"] = f"{problem.document['detail'].removesuffix('.')} (queue {refusal.queue})."
+    elif refusal.code == refusals.QUOTA_EXCEEDED:
+        problem.document["detail"] += " All steps of the workflow must fit into the rest."
+    elif refusal.code == refusals.WORKFLOW_NOT_FOUND:
+        problem.document["remedy"] = "Upload it from its first node. An incomplete workflow lasts for timeout_ms."
+    return problem
+
+
+ROUTES = (
+    Route("POST", PATH, upload_workflow, Right.SEND, WorkflowPartIn, {200: WorkflowUploadedOut}, [KEY, TRACEPARENT]),
+)

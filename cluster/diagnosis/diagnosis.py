@@ -1,0 +1,133 @@
+"""Derives the cluster's status and problems from the reports that a gateway has from all shards. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from trimaran.cluster.diagnosis.clock_problems import find_clock_problems
+from trimaran.cluster.diagnosis.encryption import Encryption
+from trimaran.cluster.diagnosis.full_stores import find_full_stores
+from trimaran.cluster.diagnosis.known_damage import find_known_damage
+from trimaran.cluster.diagnosis.outage import Outage
+from trimaran.cluster.diagnosis.problems import (
+    WRONG_SEAL_KEY,
+    Finding,
+    FindingTracker,
+    Severity,
+    find_problems,
+    find_upgrade_notes,
+)
+from trimaran.cluster.diagnosis.shard_problems import (
+    ShardReports,
+    find_change_notes,
+    find_outage,
+    find_removed_replicas,
+    find_shard_problems,
+    settled_replicas,
+)
+from trimaran.cluster.diagnosis.slow_disks import find_slow_disks
+from trimaran.cluster.diagnosis.status import Status
+from trimaran.cluster.diagnosis.view import ClusterView
+from trimaran.cluster.network.tls import WatchedCertificates
+from trimaran.cluster.network.wire import Notice
+from trimaran.cluster.raft.names import node_of
+
+READING_MAP = "this node is reading the shard map"
+
+
+class Diagnosis:
+    """One gateway's view of the cluster's health. It remembers when each problem began."""
+
+    def __init__(self, view: ClusterView, certificates: Sequence[WatchedCertificates]) -> None:
+        self._view, self._certificates = view, certificates
+        self._findings = FindingTracker()
+
+    def status(self) -> Status:
+        """Return the status, with a warning for each problem."""
+        status = self._view.status_without_warnings()
+        return replace(status, warnings=[found.what for found in self._find_problems(status)])
+
+    def problems(self) -> list[Finding]:
+        """Return the problems and the notes, each with its start time."""
+        status = self._view.status_without_warnings()
+        return self._findings.set_start_times([*self._find_problems(status), *self._find_notes(status)])
+
+    def outage_of(self, shard: int) -> Outage:
+        """Describe the voters of a shard that has no leader."""
+        status = self._view.status_without_warnings()
+        return find_outage(status, shard, self._shard_reports(), self._removed_holders(status).get(shard, ()))
+
+    def certificate_notices(self) -> list[Notice]:
+        """Return the problems of this node's certificates."""
+        notices = []
+        for watched in self._certificates:
+            severity: Severity = "critical" if watched.is_expired else "warning"
+            remedy = f"Renew it: {watched.remedy}."
+            notices += [
+                Notice("certificate", severity, what[:1].upper() + what[1:], remedy, self._view.node)
+                for what in watched.warnings()
+            ]
+        return notices
+
+    def _shard_reports(self) -> ShardReports:
+        return {shard: client.reports_by_node() for shard, client in self._view.clients.items()}
+
+    def _removed_holders(self, status: Status) -> dict[int, list[str]]:
+        """Return, by shard, the removed nodes that the map still lists. Only a leader's members are current."""
+        view = self._view
+        if view.shard_0.leader_report() is None or view.is_map_outdated:
+            return {}
+        members = {each.name for each in status.nodes}
+        holders = {shard: set(map(node_of, settled_replicas(view.shard_map, shard))) for shard in view.data_shards}
+        return {shard: sorted(nodes - members) for shard, nodes in holders.items() if nodes - members}
+
+    def _find_problems(self, status: Status) -> list[Finding]:
+        view, found = self._view, self._find_node_problems(status)
+        if view.shard_0.is_removed:  # the members refuse this node, so every shard looks as if it had no leader
+            return found
+        found += find_shard_problems(status, view.shard_map, self._shard_reports(), self._removed_holders(status))
+        if view.is_reading_first_map:
+            what, remedy = f"{view.node}: {READING_MAP}", "Do not stop another node meanwhile."
+            found.append(Finding("node-unfit", "warning", what, remedy, node=view.node))
+        return found
+
+    def _find_node_problems(self, status: Status) -> list[Finding]:
+        """Return the problems of shard 0, and of the nodes' disks, clocks, certificates and seal keys."""
+        view, notices = self._view, self._notices()
+        explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
+        reports, shard = view.shard_0.reports_by_node(), status.shards[0]
+        found = find_problems(status.nodes, shard, reports, has_shards=len(status.shards) > 1)
+        if view.shard_0.is_removed:
+            what = f"{view.node} was removed from the cluster, and refuses all requests"
+            remedy = "Stop it, and point clients and load balancers at the other nodes."
+            found = iter([Finding("node-removed", "critical", what, remedy, node=view.node)])
+        return [
+            *(each for each in found if each.code != "node-unfit" or each.node not in explained),
+            *find_full_stores(shard, status.nodes, reports),
+            *find_slow_disks(each for client in view.clients.values() for each in client.reports().values()),
+            *find_clock_problems(client.leader_report() for client in view.clients.values()),
+            *(Finding(each.code, each.severity, each.what, each.remedy, node=each.node) for each in notices),
+        ]
+
+    def _notices(self) -> list[Notice]:
+        """Return the distinct notices of all nodes."""
+        notices = self.certificate_notices()
+        for name, checks in self._view.shard_0.self_checks().items():
+            for notice in checks.notices if checks is not None else ():
+                if notice.code != "certificate":
+                    notices.append(notice)
+                elif name != self._view.node:  # this node's own certificates are already listed
+                    notices.append(replace(notice, what=f"{name}: {notice.what}"))
+        return list(dict.fromkeys(notices))
+
+    def _find_notes(self, status: Status) -> list[Finding]:
+        """Return the findings that `Status.warnings` leaves out, because scripts wait for those to clear."""
+        return [
+            *find_known_damage(status),
+            *find_upgrade_notes(status),
+            *Encryption(status, self._view.shard_0.self_checks()).findings(),
+            *find_change_notes(self._view.shard_map),
+            *find_removed_replicas(self._removed_holders(status).keys()),
+        ]

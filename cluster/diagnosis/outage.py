@@ -1,0 +1,170 @@
+"""Explains why a shard has no leader, from the latest reports of its replicas.
+
+The advice never involves deleting data. It names the nodes that may hold the last copy, and mentions a forced recovery
+only as the step after starting whatever can be started.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from trimaran.cluster.diagnosis.status import NodeStatus
+from trimaran.cluster.network.wire import Report, StoreState
+from trimaran.cluster.raft.names import node_of
+from trimaran.cluster.replica.readiness import NO_LEADER
+
+_CANNOT_VOTE: tuple[StoreState, ...] = ("partial", "empty", "new", "unusable")
+_WITHOUT_DATA_IN_0_2_0 = ("this replica started empty", "this replica was reset", "is empty and is waiting")
+"""Parts of the `trouble` with which release 0.2.0, whose reports have no `store_state`, says that it cannot vote."""
+
+
+class Outage(NamedTuple):
+    """The voters of a shard without a leader, by node."""
+
+    shard: int
+    voters: list[NodeStatus]
+    down: list[str]
+    """The voters of which nothing is known, because they cannot be reached."""
+    states: dict[str, StoreState]
+    """The state of each other voter's store."""
+    cut_off: list[str]
+    """The voters that are reachable from here, but are not connected to a majority."""
+    unreachable_leader: str | None = None
+    """A voter that cannot be reached from here, although enough others follow it."""
+
+    @classmethod
+    def of(
+        cls,
+        shard: int,
+        replicas: list[NodeStatus],
+        reports: Mapping[str, Report],
+        blank_nodes: Collection[str] = (),
+    ) -> Outage:
+        """`reports` are by node. The `blank_nodes` run no data replicas, because they are empty or were removed."""
+        voters = [each for each in replicas if each.role == "voter"]
+        current = {each.name: reports.get(each.name) for each in voters if each.reachable}
+        states: dict[str, StoreState] = dict.fromkeys(blank_nodes, "empty")
+        for report in filter(None, current.values()):
+            if shard == 0:
+                states |= dict.fromkeys(report.blank_peers, "new")
+                states |= dict.fromkeys(report.initialized_peers if report.store_state == "new" else (), "intact")
+        states |= {name: _store_state(report) for name, report in current.items()}
+        down = [each.name for each in voters if each.name not in states]
+        followers = Counter(node_of(report.leader) for report in current.values() if report and report.leader)
+        return cls(
+            shard,
+            voters,
+            down,
+            {each.name: states[each.name] for each in voters if each.name in states},
+            [name for name, report in current.items() if report is not None and not report.has_quorum],
+            next((name for name in down if followers[name] >= max(1, len(voters) // 2)), None),
+        )
+
+    def _in(self, *states: StoreState) -> list[str]:
+        return [name for name, state in self.states.items() if state in states]
+
+    @property
+    def holders(self) -> list[str]:
+        """The running nodes that have the shard's data, or else those that have a part of it."""
+        return self._in("intact", "behind", "damaged") or self._in("partial", "unusable")
+
+    @property
+    def _is_founding(self) -> bool:
+        return bool(self.states) and len(self._in("new")) == len(self.states) and self.shard == 0
+
+    @property
+    def is_majority_lost(self) -> bool:
+        """Whether so many voters have lost their data that starting the stopped ones would not help."""
+        return not self._is_founding and 2 * len(self._in(*_CANNOT_VOTE)) >= len(self.voters) > 0
+
+    @property
+    def missing_votes(self) -> int:
+        """The number of further voters that an election needs. The first election of a cluster needs all."""
+        if self._is_founding:
+            return len(self.down)
+        return max(0, len(self.voters) // 2 + 1 - len(self.states) + len(self._in(*_CANNOT_VOTE)))
+
+    @property
+    def cause(self) -> str:
+        """The voters that are missing, and why. It is empty if all could vote."""
+        without_data = [] if self._is_founding else self._in(*_CANNOT_VOTE)
+        parts = []
+        if without_data:
+            parts.append(f"{_list(without_data)} {'has' if len(without_data) == 1 else 'have'} no usable data")
+        if self.down:
+            parts.append(f"{_list(self.down)} {'is' if len(self.down) == 1 else 'are'} unreachable")
+        return ", and ".join(parts)
+
+    def remedy(self, running: Collection[str] = (), *, has_shards: bool = False) -> str:
+        """Return the advice, in sentences. The nodes in `running` are up, even if their replicas are not."""
+        steps = [self._start(running)] if self.down else []
+        if self._is_founding and self.down:
+            steps.append(
+                "The other nodes are empty: a new cluster forms once all its nodes are connected, and an existing one "
+                f"has its data only on {_list(self.down)}."
+            )
+        elif self.missing_votes:
+            steps += self._recovery(has_shards)
+        else:
+            steps += self._election()
+        return " ".join(steps)
+
+    def _start(self, running: Collection[str]) -> str:
+        advice = "Start any stopped node, and check its log for the cause."
+        if up := [name for name in self.down if name in running]:
+            advice = f"Check the log of {_list(up)} for the process shard-{self.shard}, and its shard port."
+            if len(up) < len(self.down):
+                advice += " Start the stopped nodes."
+        errors = (f" {each.name}: {each.trouble}." for each in self.voters if each.name in self.down and each.trouble)
+        return advice + "".join(errors)
+
+    def _recovery(self, has_shards: bool) -> list[str]:
+        holders = self.holders
+        if not holders:
+            if self.down:
+                return [f"Keep the data of {_list(self.down)}, which may be the last copy."]
+            return ["No replica has any data. Bring back a node's data directory, or restore a backup."]
+        lost = ",".join(each.name for each in self.voters if each.name not in holders)
+        flags = f" --shard {self.shard}" if self.shard else f" --lost {lost}" if has_shards and lost else ""
+        where = holders[0] if len(holders) == 1 else "the one with the newest log"
+        return [
+            f"Keep the data of {_list(holders)}, which may be the last copy.",
+            f"Only if the other data is gone for good, stop {_list(holders)}, and on {where} run "
+            f"trimaran recover --data DIRECTORY --force{flags}, which loses the writes that it has missed.",
+        ]
+
+    def _election(self) -> list[str]:
+        port = "shard ports" if self.shard else "Raft ports"
+        if leader := self.unreachable_leader:
+            return [
+                f"The other replicas follow {leader}. If it is running, send requests to another node, and check the "
+                f"addresses, certificates and {port} of this node and of {leader}, and both logs for peer errors."
+            ]
+        steps = [
+            f"{each.name}: {each.trouble}."
+            for each in self.voters
+            if each.reachable and each.not_ready_reason not in (None, NO_LEADER)
+        ]
+        if self.cut_off:
+            steps.append(
+                f"The replicas on {_list(self.cut_off)} cannot reach a majority: check the nodes' addresses, "
+                f"certificates and {port}, and their logs for peer errors."
+            )
+        return steps or [
+            "A majority is connected and is electing a leader. If this persists, the elections time out: check the "
+            "nodes for starved CPUs, slow disks and packet loss, or raise --election-min-ms and --election-max-ms."
+        ]
+
+
+def _store_state(report: Report | None) -> StoreState:
+    if report is None:
+        return "intact"
+    if report.store_state is not None:
+        return report.store_state
+    return "partial" if any(text in (report.trouble or "") for text in _WITHOUT_DATA_IN_0_2_0) else "intact"
+
+
+def _list(names: Iterable[str]) -> str:
+    return ", ".join(names)

@@ -1,0 +1,180 @@
+"""Derives the cluster's problems from one node's status: what is wrong, since when, and what to do about it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import MappingProxyType
+from typing import Literal
+
+import msgspec
+
+from trimaran.cluster.diagnosis.outage import Outage
+from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.network.wire import Report
+
+BEHIND_ENTRIES = 10_000
+"""A node that lacks more entries than this is reported as behind. A busy cluster writes that many in seconds."""
+WRONG_SEAL_KEY = "wrong-seal-key"
+RECOVER_COMMAND = "trimaran recover --data DIRECTORY"
+"""It only describes the data of a stopped node."""
+
+Severity = Literal["critical", "warning", "note"]
+"""critical: some clients are not being served. warning: one more failure, or a few more hours, would make it critical.
+note: for information only.
+"""
+SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """A current or imminent problem."""
+
+    code: str
+    severity: Severity
+    what: str
+    """A sentence that describes the problem, without a full stop. It may start with a name."""
+    remedy: str
+    """Advice for the operator, in sentences."""
+    command: str = ""
+    """A command that fixes the problem or shows more details."""
+    node: str = ""
+    """The affected node, if any."""
+    queue: str = ""
+    """The affected queue, if any."""
+    since_ms: int = 0
+    """When the problem started, by this node's clock; 0 if unknown."""
+
+
+def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
+    """Sort findings by severity, then cluster findings before queue findings, then the oldest first."""
+    now_ms = time.time() * 1000
+
+    def rank(found: Finding) -> tuple[int, bool, float]:
+        return SEVERITIES.index(found.severity), bool(found.queue), found.since_ms or now_ms
+
+    return sorted(findings, key=rank)
+
+
+class FindingTracker:
+    """Remembers when each finding first appeared."""
+
+    def __init__(self, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
+        self._wall_ms = wall_ms
+        self._since: dict[tuple[str, str, str], int] = {}
+
+    def set_start_times(self, findings: Iterable[Finding]) -> list[Finding]:
+        """Set `since_ms` on all current findings. A finding that is absent is forgotten, and starts over if it
+        returns.
+        """
+        before, now_ms = self._since, self._wall_ms()
+        self._since, dated = {}, []
+        for found in findings:
+            # Certificate findings share one code, so key them by their text too.
+            key = found.code, found.node, found.what if found.code == "certificate" else ""
+            self._since[key] = since_ms = before.get(key, now_ms)
+            dated.append(msgspec.structs.replace(found, since_ms=since_ms))
+        return dated
+
+
+def find_problems(
+    nodes: list[NodeStatus],
+    shard: ShardStatus,
+    reports: Mapping[str, Report] = MappingProxyType({}),
+    *,
+    has_shards: bool = False,
+) -> Iterator[Finding]:
+    """Yield findings for unreachable nodes, a missing leader, nodes that are not ready or behind, and diverged
+    states. `reports` are those of shard 0.
+    """
+    is_served = any(node.reachable and node.name in reports and reports[node.name].serving for node in nodes)
+    if nodes and shard.leader is None and not is_served:
+        yield _no_leader(Outage.of(0, nodes, reports), has_shards)
+    else:
+        yield from _find_unreachable(nodes, shard) if is_served else _find_unusable_leader(nodes, shard, reports)
+    for node in nodes:
+        behind = 0 if node.held_index is None else shard.commit_index - node.held_index
+        if node.reachable and node.not_ready_reason is not None and (is_served or shard.leader is not None):
+            what = f"{node.name}: {node.trouble}"
+            remedy = "Do not stop another node. If it does not recover within a few minutes, check the node's log."
+            yield Finding("node-unfit", "warning", what, remedy, node=node.name)
+        elif node.copy_percent is not None:
+            what = f"{node.name} is receiving a snapshot: {node.copy_percent} % done"
+            yield Finding(
+                "node-copying", "note", what, "No action is needed. Do not stop another node meanwhile.", node=node.name
+            )
+        elif behind > BEHIND_ENTRIES:
+            what = f"{node.name} is behind by {behind} log entries"
+            remedy = "Do not stop another node. If the lag grows, check this node's disk and network."
+            yield Finding("node-behind", "warning", what, remedy, node=node.name)
+    for disagreement in {node.scrub.disagreement: None for node in nodes if node.scrub is not None}:
+        if disagreement is not None:
+            what = f"The nodes' states differ: {disagreement}"
+            remedy = "Keep one node's state, by default the leader's, and have the other nodes replace theirs with it."
+            yield Finding("states-differ", "critical", what, remedy, "trimaran cluster resync")
+
+
+def find_upgrade_notes(status: Status) -> Iterator[Finding]:
+    """Yield a note if the nodes run different releases, and one if an upgrade is waiting to be finished."""
+    releases: dict[str, list[str]] = {}
+    for node in status.nodes:
+        if node.release is not None:
+            releases.setdefault(node.release, []).append(node.name)
+    if len(releases) > 1:
+        listed = "; ".join(f"{release} on {', '.join(names)}" for release, names in sorted(releases.items()))
+        remedy = "This is normal during a rolling upgrade. Upgrade the remaining nodes, one at a time."
+        what = f"The nodes run different releases: {listed}"
+        yield Finding("releases-differ", "note", what, remedy, "trimaran cluster upgrade")
+    possible = min((node.level_max or 0 for node in status.nodes), default=0)
+    if possible > status.level:
+        what = f"The upgrade is not finished: the cluster is at level {status.level}, and all nodes support {possible}"
+        remedy = "Finish it to turn on the new rules and features. Until then, any node can go back."
+        yield Finding("upgrade-not-finished", "note", what, remedy, "trimaran cluster upgrade finish")
+
+
+def _no_leader(outage: Outage, has_shards: bool) -> Finding:
+    remedy, cause = outage.remedy(has_shards=has_shards), outage.cause
+    if outage.is_majority_lost:
+        what = f"{cause}: no leader can be elected, and messages cannot be sent or received"
+        return Finding("no-majority", "critical", what, remedy, RECOVER_COMMAND if outage.holders else "")
+    if outage.missing_votes:
+        what = f"{cause}: messages cannot be sent or received until {outage.missing_votes} more can be reached"
+        return Finding("no-majority", "critical", what, remedy)
+    what = f"There is no leader, {f'and {cause}' if cause else 'although all nodes are reachable'}"
+    if outage.unreachable_leader:
+        what = f"The leader {outage.unreachable_leader} cannot be reached from this node"
+    return Finding("no-leader", "critical", f"{what}: messages cannot be sent or received", remedy)
+
+
+def _find_unusable_leader(
+    nodes: list[NodeStatus], shard: ShardStatus, reports: Mapping[str, Report]
+) -> Iterator[Finding]:
+    """This node's replica knows a leader, but this gateway knows none that accepts requests."""
+    leader = next((node for node in nodes if node.name == shard.leader), None)
+    unreachable = list(_find_unreachable(nodes, shard))
+    is_explained = any(found.code == "no-majority" for found in unreachable)
+    if leader is not None and not is_explained and (leader.name in reports or leader.trouble is not None):
+        state = "does not accept requests" if leader.reachable else "cannot be reached from this node"
+        what = f"The leader {leader.name} {state}: messages cannot be sent or received"
+        cause = f"{leader.name}: {leader.trouble}. " if leader.trouble else ""
+        yield Finding("no-leader", "critical", what, f"{cause}If this persists, check the log of {leader.name}.")
+    yield from unreachable
+
+
+def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
+    unreachable = [node for node in nodes if not node.reachable]
+    voters = [node for node in nodes if node.role == "voter"]
+    reachable, needed = sum(node.reachable for node in voters), len(voters) // 2 + 1
+    if not unreachable or (reachable < needed and shard.trouble is None):
+        return  # in the second case the gateway is still connecting, and its replica has a quorum
+    names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
+    causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)
+    remedy = f"Start any stopped node, and check its log for the cause.{causes}"
+    about = unreachable[0].name if len(unreachable) == 1 else ""
+    if reachable < needed:
+        what = f"{names}: messages cannot be sent or received until {needed - reachable} more can be reached"
+        yield Finding("no-majority", "critical", what, remedy)
+    elif reachable == needed and len(voters) > 1:
+        what = f"{names}: if one more node fails, the cluster becomes unavailable"
+        yield Finding("bare-majority", "warning", what, f"{remedy} Do not stop another node meanwhile.", node=about)
+    else:
+        yield Finding("node-silent", "warning", names, remedy, node=about)

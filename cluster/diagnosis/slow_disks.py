@@ -1,0 +1,22 @@
+"""Derives problems from the replicas that report slow syncs (`cluster.raft.sync_times`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.network.wire import Report
+from trimaran.cluster.raft.names import node_of
+
+REMEDY = (
+    "Check the volume of its data directory for exhausted IOPS or burst credits, for other writers, and for errors. "
+    "Requests are slow if a majority needs this disk."
+)
+
+
+def find_slow_disks(reports: Iterable[Report]) -> Iterator[Finding]:
+    """Yield a finding for each node on which a replica's syncs are lastingly slow."""
+    slow_ms = {node_of(report.node): report.slow_sync_ms for report in reports if report.slow_sync_ms}
+    for node, sync_ms in sorted(slow_ms.items()):
+        what = f"The disk of {node} is slow: each of its latest syncs took at least {sync_ms} ms"
+        yield Finding("slow-disk", "warning", what, REMEDY, node=node)
