@@ -18,11 +18,9 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
-from trimaran.storage.operations.entry import Keyed, Operation, Outcome
-from trimaran.storage.operations.messages import AwaitCompletion
+from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.workflows.queries import GetWorkflow
 
 REFETCH_INTERVAL_S = 0.2
 """Shortest interval between refetches for unknown key ids. An unknown key may have been created a moment ago, so its
@@ -91,12 +89,8 @@ class KeyCache:
 
         In that case, release the messages that a receive has leased.
         """
-        inner = operation.operation if isinstance(operation, Keyed) else operation
-        if (
-            grant.key is None
-            or not isinstance(inner, (Receive, AwaitCompletion, GetWorkflow))
-            or self._client.shard_0.access_index() is None
-        ):
+        inner = operation.inner
+        if grant.key is None or not inner.traits.waits or self._client.shard_0.access_index() is None:
             return False
         try:
             if grant.key.id in (await self.current()).keys:

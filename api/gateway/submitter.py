@@ -100,6 +100,7 @@ class Submitter:
         as_error: converts a refusal to the exception that is raised. Without it, a refusal is returned.
         audited: the request whose audit record gets the values that the operation changes.
         """
+        assert not block or operation.traits.message_count, "an operation with a block needs the trait message_count"
         operation = self.authorize(operation)
         if audited is None:
             return self._execute(reservation, operation, block, key, as_error)

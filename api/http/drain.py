@@ -12,17 +12,14 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-import msgspec
 from aiohttp import web
 
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.operations.entry import OutcomeT
-from trimaran.storage.operations.messages import AwaitCompletion
-from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.workflows.queries import GetWorkflow
+from trimaran.storage.operations.entry import Operation, OutcomeT
+from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 
-_W = TypeVar("_W", Receive, AwaitCompletion, GetWorkflow)
+_W = TypeVar("_W", bound=Operation)
 
 LINGER_S = 0.25
 """How long an idle connection stays open at shutdown, so that a request already on its way is not cut off."""
@@ -58,8 +55,10 @@ class Drain:
         returns those; without one, they are released. Raises `ClusterError`, with the outcome "unknown" if the second
         attempt fails.
         """
-        if not operation.wait_ms or self.begun.is_set():
-            return await submit(msgspec.structs.replace(operation, wait_ms=0))
+        if not wait_ms_of(operation):
+            return await submit(operation)
+        if self.begun.is_set():
+            return await submit(with_wait(operation, 0))
         task = asyncio.current_task()
         assert task is not None
         self.polls.add(task)
@@ -72,7 +71,7 @@ class Drain:
             self.polls.discard(task)
             self._interrupted.discard(task)
         try:
-            return await submit(msgspec.structs.replace(operation, wait_ms=0))
+            return await submit(with_wait(operation, 0))
         except ClusterError as error:
             raise ClusterError("unknown", error.detail) from None
 

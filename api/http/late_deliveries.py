@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import time
 
-from msgspec.structs import replace
-
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.messages import ExplainMessage, Reasons
 from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.waiting import with_wait
 
 LEASE_S_MIN = 1.0
 """The shortest lease that is checked. A consumer with a shorter one, such as 0 in SQS, expects it to have ended."""
@@ -28,16 +27,14 @@ async def replace_if_expired(
 
     `submitted_s` is the wall-clock time at which `operation` was submitted. Raises `ClusterError`.
     """
-    receive, outcome = operation.operation if isinstance(operation, Keyed) else operation, reply.outcome
+    receive, outcome = operation.inner, reply.outcome
     if not (isinstance(receive, Receive) and isinstance(outcome, Received) and outcome.deliveries):
         return reply
     if not submitted_s < outcome.until_ms / 1000 < time.time():
         return reply
     if await _is_held(client, receive, outcome, timeout_ms) or await _has_short_lease(client, receive, timeout_ms):
         return reply
-    again = replace(receive, wait_ms=0)
-    retry: Operation = replace(operation, operation=again) if isinstance(operation, Keyed) else again
-    return await client.submit(retry, timeout_ms=timeout_ms)
+    return await client.submit(with_wait(operation, 0), timeout_ms=timeout_ms)
 
 
 async def _is_held(client: ShardRouter, receive: Receive, outcome: Received, timeout_ms: int) -> bool:

@@ -35,7 +35,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.runtime.process import RateLimitedWarning
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Keyed, OutcomeT
+from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.receive import Delivery, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
@@ -99,7 +99,7 @@ class TracingClient(ShardRouter):
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
         """See `ShardRouter.submit`."""
-        inner = operation.operation if type(operation) is Keyed else operation
+        inner = operation.inner
         last, destination = _last_operation.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
         if last is None or not destination:
             return await super().submit(operation, block, timeout_ms=timeout_ms)

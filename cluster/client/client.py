@@ -52,7 +52,6 @@ from trimaran.storage.operations.entry import (
     encode_item,
     is_query,
 )
-from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import (
     DAMAGED,
@@ -62,7 +61,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.operations.settle import Claim, Nack
-from trimaran.storage.operations.workflows.queries import GetWorkflow
+from trimaran.storage.operations.waiting import wait_ms_of
 
 TIMED_OUT = "the cluster did not answer in time"
 REFUSED_WHEN_RESENT = "the leader changed, and the new one refused the repeated request without knowing its outcome"
@@ -170,7 +169,7 @@ class ShardClient(ControlClient):
         leader change. If a receive is cancelled, any messages that it leased are released, unless it has an idempotency
         key.
 
-        Raises `ClusterError` if there is no response within `timeout_ms`, plus the `wait_ms` of a `Receive`.
+        Raises `ClusterError` if there is no response within `timeout_ms`, plus the `wait_ms` of a long poll.
         """
         self._raise_if_unavailable()
         timeout_s = timeout_ms / 1000
@@ -195,7 +194,7 @@ class ShardClient(ControlClient):
         future: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         call = self._begin(operation, block, future)
         self._schedule_flush()
-        total_s = timeout_s + _wait_ms(operation.operation if type(operation) is Keyed else operation) / 1000
+        total_s = timeout_s + _longest_wait_ms(operation) / 1000
         waiting = self._deadlines.add(call, total_s)
         try:
             reply = await future
@@ -216,11 +215,11 @@ class ShardClient(ControlClient):
 
     def _begin(self, operation: Operation, block: bytes, future: asyncio.Future[Reply] | Merged) -> _Call:
         """Assign an id to an operation, and queue it for the next flush."""
-        inner = operation.operation if type(operation) is Keyed else operation
+        inner = operation.inner
         receive = inner if type(inner) is Receive else None
         self._seq += 1
         item = encode_item(self._session, self._seq, operation, block)
-        is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitCompletion, GetWorkflow)
+        is_keyed, may_wait = type(operation) is Keyed, inner.traits.waits
         call = self._calls[self._seq] = _Call(self._seq, operation, item, future, receive, is_keyed, may_wait)
         self._unsent.append(call)
         return call
@@ -230,7 +229,7 @@ class ShardClient(ControlClient):
         if any(report.level >= level_of(receive) for report in self.links.reports().values()):
             return
         plain = call.receive = replace(receive, bytes_max=0, one_per_group=False)
-        call.operation = replace(call.operation, operation=plain) if type(call.operation) is Keyed else plain
+        call.operation = call.operation.with_inner(plain)
         call.item = encode_item(self._session, call.seq, call.operation)
 
     def _fail(self, call: _Call, detail: str) -> None:
@@ -401,11 +400,10 @@ class ShardClient(ControlClient):
         task.add_done_callback(self._release_tasks.discard)
 
 
-def _wait_ms(operation: Operation) -> int:
+def _longest_wait_ms(operation: Operation) -> int:
     """Return how long an operation may wait. If the queue's default applies, assume the longest allowed wait."""
-    if type(operation) is Receive:
-        return operation.wait_ms if operation.wait_ms >= 0 else WAIT_MS_MAX
-    return operation.wait_ms if type(operation) is AwaitCompletion or type(operation) is GetWorkflow else 0
+    wait_ms = wait_ms_of(operation)
+    return wait_ms if wait_ms >= 0 else WAIT_MS_MAX
 
 
 def _result_of(future: asyncio.Future[_R]) -> _R | None:

@@ -41,13 +41,12 @@ from trimaran.cluster.replica.shards.layout import Layout, socket_name
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Keyed, Operation, Outcome, OutcomeT, is_query
-from trimaran.storage.operations.messages import AwaitCompletion
+from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT, is_query
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, MOVED, Refused
 from trimaran.storage.operations.shards.operations import CurrentShardMap, GetShardMap
-from trimaran.storage.operations.workflows.queries import GetWorkflow
+from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import ShardMap
 
@@ -297,7 +296,7 @@ class ShardRouter:
 
     async def _submit_unnamed(self, operation: Operation, block: bytes, timeout_ms: int) -> Reply[Any]:
         """Submit an operation to shard 0, and pass its effect on to the data shards if they need it."""
-        inner = operation.operation if type(operation) is Keyed else operation
+        inner = operation.inner
         reply = await self.submit_to(0, operation, block, timeout_ms=timeout_ms)
         if type(reply.outcome) is Refused or not inner.spans_shards:
             return reply
@@ -430,10 +429,8 @@ def _unless_refused(outcome: Outcome) -> Outcome:
 
 def _with_less_wait(operation: Operation, waited_ms: int) -> Operation:
     """Return a long poll with the rest of its wait, and any other operation unchanged."""
-    if type(operation) is Keyed:
-        inner = _with_less_wait(operation.operation, waited_ms)
-        return operation if inner is operation.operation else replace(operation, operation=inner)
-    if isinstance(operation, Receive | AwaitCompletion | GetWorkflow) and operation.wait_ms:
-        # A negative wait stands for the queue's default, which starts again.
-        return replace(operation, wait_ms=max(0, operation.wait_ms - waited_ms) if operation.wait_ms > 0 else -1)
-    return operation
+    wait_ms = wait_ms_of(operation)
+    if not wait_ms:
+        return operation
+    # A negative wait stands for the queue's default, which starts again.
+    return with_wait(operation, max(0, wait_ms - waited_ms) if wait_ms > 0 else -1)

@@ -1,4 +1,4 @@
-"""Requests that wait at the leader until a message or a workflow reaches its final state. Nothing here is logged."""
+"""Requests that wait at the leader until a message or a workflow reaches its final state. None enters the Raft log."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import msgspec
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.messages import AwaitCompletion
-from trimaran.storage.operations.workflows.queries import GetWorkflow
+from trimaran.storage.operations.waiting import wait_ms_of
 
 MessageRef = tuple[str, int]
 """A queue name, and the id of a message in that queue or the `waiter_id` of a workflow."""
@@ -38,8 +38,7 @@ class CompletionWaiters:
 
     def park(self, request: GatewayRequest, message_id: int) -> None:
         """Make a request wait for a message. It is tied to the id, because another message may reuse the key."""
-        assert isinstance(request.operation, AwaitCompletion | GetWorkflow)
-        request_id, message = (request.session, request.seq), (request.operation.queue, message_id)
+        request_id, message = (request.session, request.seq), (request.operation.resource_names[0], message_id)
         if isinstance(request.operation, AwaitCompletion):
             request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
         self.cancel(*request_id)  # a gateway resends the request after it has reconnected
@@ -101,5 +100,4 @@ class CompletionWaiters:
 
 def deadline_s(request: GatewayRequest) -> float:
     """Return the monotonic time at which a request times out."""
-    assert isinstance(request.operation, AwaitCompletion | GetWorkflow)
-    return request.arrived_s + min(request.operation.wait_ms, WAIT_MS_MAX) / 1000
+    return request.arrived_s + min(wait_ms_of(request.operation), WAIT_MS_MAX) / 1000

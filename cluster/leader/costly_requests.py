@@ -47,7 +47,7 @@ class CostlyRequests:
         """
         if cost <= CHEAP_COST_MAX and not self._lines:
             return None
-        operation = request.inner
+        operation = request.operation.inner
         if type(operation) is Transaction and operation.steps:
             operation = operation.steps[0]
         if not isinstance(operation, Send | Ack | Nack | Extend | UploadWorkflow):

@@ -47,14 +47,9 @@ class GatewayRequest(msgspec.Struct, eq=False):
     """Whether a message in the request does not match its checksum."""
 
     @property
-    def inner(self) -> Operation:
-        """The operation without its idempotency-key wrapper, if it has one."""
-        return self.operation.operation if type(self.operation) is Keyed else self.operation
-
-    @property
     def receive(self) -> Receive | None:
         """The operation if it is a receive, otherwise None."""
-        inner = self.operation.operation if type(self.operation) is Keyed else self.operation
+        inner = self.operation.inner
         return inner if type(inner) is Receive else None
 
     @property

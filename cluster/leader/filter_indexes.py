@@ -10,7 +10,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.lookup import find_queue
-from trimaran.storage.operations.entry import Keyed, encode_item
+from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.receive import Received
 from trimaran.storage.queries.queues import is_unindexed
@@ -68,8 +68,7 @@ class Indexing:
         if filter_index is None:
             return request.raw
         short = msgspec.structs.replace(receive, filter="", filter_index=filter_index.number)
-        original = request.operation
-        operation = msgspec.structs.replace(original, operation=short) if type(original) is Keyed else short
+        operation = request.operation.with_inner(short)
         return encode_item(request.session, request.seq, operation)
 
     def is_behind(self, request: GatewayRequest) -> bool:

@@ -196,7 +196,7 @@ class Leadership:
         items: list[bytes | memoryview] = [*self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")]
         if not (requests or items):
             return
-        is_data_entry = not items and all(request.inner.only_moves_messages for request in requests)
+        is_data_entry = not items and all(request.operation.inner.only_moves_messages for request in requests)
         items.extend(self._forgets.values())
         self._forgets.clear()
         owners: list[GatewayRequest | None] = [None] * len(items)
@@ -272,7 +272,7 @@ class Leadership:
             cost_left -= cost
         self._costly.fill(chosen, self._engine.last_index + 1, cost_left, bytes_left + reserved_bytes)
         if self.receives.dispatcher:
-            sends = [inner for request in chosen if type(inner := request.inner) is Send]
+            sends = [inner for request in chosen if type(inner := request.operation.inner) is Send]
             chosen += self.receives.served_by(sends, cost_left)
         if self.receives.dispatcher.may_time_out(now_s):
             self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.last_index))

@@ -23,7 +23,7 @@ from trimaran.storage.filters.subscriptions import (
 )
 from trimaran.storage.levels import read_level
 from trimaran.storage.limits import PUBLISH_STEPS_MAX
-from trimaran.storage.operations.entry import Keyed, block_of, encode_item
+from trimaran.storage.operations.entry import block_of, encode_item
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import MALFORMED, MATCHING_TOO_LONG, Refused
 
@@ -44,8 +44,7 @@ class Router:
 
     def submit(self, request: GatewayRequest) -> bool:
         """Start routing a request if it is a publish. Return False if it is not."""
-        original = request.operation
-        publish = original.operation if type(original) is Keyed else original
+        publish = request.operation.inner
         if type(publish) is not Publish:
             return False
         self._matching.add(f"publish {publish.topic}", self._route(request, publish), (request.session, request.seq))
@@ -62,8 +61,7 @@ class Router:
         except BadChecksumError:
             self.routed.append((request, Refused(MALFORMED)))
             return
-        original = request.operation
-        operation = msgspec.structs.replace(original, operation=routed) if type(original) is Keyed else routed
+        operation = request.operation.with_inner(routed)
         raw = encode_item(request.session, request.seq, operation, block)
         self.routed.append((msgspec.structs.replace(request, operation=operation, raw=raw, origin=request), None))
 

@@ -49,7 +49,7 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
         )
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return READ_ONLY_ROLES_LEVEL if any(role in READ_ONLY_ROLES for role in self.roles) else LEVEL_MIN
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, Self, TypeVar, cast
 
 import msgspec
 
@@ -25,7 +25,16 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
     """Every subclass declares its own, or the import of `storage.operations.entry` fails."""
 
     @property
-    def level_of_values(self) -> int:
+    def inner(self) -> Returns[Any]:
+        """The operation without its idempotency key (`storage.operations.entry.Keyed`)."""
+        return self
+
+    def with_inner(self, inner: Returns[Any]) -> Self:
+        """Replace the inner operation with a changed copy, and keep the idempotency key if there is one."""
+        return cast("Self", inner)
+
+    @property
+    def level_required_by_values(self) -> int:
         """The level that its values need. Override it for a field or a value that is newer than the operation."""
         return LEVEL_MIN
 
@@ -95,7 +104,7 @@ def level_of(operation: Returns[object]) -> int:
     replica of an older release would reject, or would apply while ignoring a field.
     """
     level_of_names = PUSH_LEVEL if any(map(is_subscription_queue, operation.resource_names)) else LEVEL_MIN
-    return max(operation.traits.level, operation.level_of_values, level_of_names)
+    return max(operation.traits.level, operation.level_required_by_values, level_of_names)
 
 
 def distinct(*names: str | None) -> tuple[str, ...]:

@@ -26,7 +26,7 @@ from __future__ import annotations
 import struct
 import typing
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, Self, get_args
 
 import msgspec
 
@@ -154,12 +154,21 @@ class Keyed(Command[Any], frozen=True, tag=11):
     """The access key that is charged for the idempotency record; empty if there is none."""
 
     @property
+    def inner(self) -> ClientOperation:
+        """See `Returns`."""
+        return self.operation
+
+    def with_inner(self, inner: Any) -> Self:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, operation=inner)
+
+    @property
     def is_valid(self) -> bool:
         """See `Command`."""
         return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX)
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return level_of(self.operation)
 

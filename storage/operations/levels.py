@@ -34,7 +34,7 @@ class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=90):
         return 0 < self.level <= LEVEL_NUMBER_MAX
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return self.level
 

@@ -137,7 +137,7 @@ class ExplainMessage(Returns["Reasons"], frozen=True, tag=38):
 class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
     """Wait up to `wait_ms` until a message is removed or dead-lettered, then return its status."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE, waits=True)
 
     queue: str
     message_id: int

@@ -42,6 +42,7 @@ class Publish(Command["Published"], frozen=True, tag=19):
         runs_while_paused=False,
         only_moves_messages=True,
         cost=_cost_of_publish,
+        message_count=lambda publish: publish.count * (1 + publish.enveloped),
     )
 
     topic: str
@@ -69,7 +70,7 @@ class Publish(Command["Published"], frozen=True, tag=19):
         return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return SNS_LEVEL if self.external_ids else LEVEL_MIN
 

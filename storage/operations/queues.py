@@ -62,7 +62,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         )
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
         return max(

@@ -34,6 +34,7 @@ class Receive(Command["Received"], frozen=True, tag=5):
         runs_while_paused=False,
         only_moves_messages=True,
         cost=fixed_cost,
+        waits=True,
     )
 
     queue: str
@@ -95,7 +96,7 @@ class Receive(Command["Received"], frozen=True, tag=5):
         )
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         if self.push_version or self.only_wait:
             return PUSH_LEVEL

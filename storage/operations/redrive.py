@@ -64,7 +64,7 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
         )
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return _level_of_filter(self.filter)
 
@@ -185,7 +185,7 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
     patterns: list[str] = []
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return _level_of_filter(self.filter)
 

@@ -95,6 +95,7 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):
         runs_while_paused=False,
         only_moves_messages=False,
         cost=fixed_cost,
+        message_count=lambda _: 1,
     )
 
     schedule: str

@@ -29,6 +29,7 @@ class Send(Command["Sent"], frozen=True, tag=4):
         runs_while_paused=False,
         only_moves_messages=True,
         cost=_cost_of_send,
+        message_count=lambda send: send.count,
     )
 
     queue: str

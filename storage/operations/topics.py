@@ -51,7 +51,7 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
         return TOPIC_NAME.fullmatch(self.topic) is not None
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return SNS_LEVEL if self.expected_labels else LEVEL_MIN
 

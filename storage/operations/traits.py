@@ -1,7 +1,7 @@
 """Traits: the facts about an operation that gateways, the leader and the rules need, declared in its class.
 
-No trait has a default, so a new operation cannot be let through by omission. A trait that depends on the values of an
-operation is refined by a property or method of `storage.operations.command.Returns`.
+A new operation cannot be let through by omission: a trait either has no default, or its default is checked. A trait
+that depends on the values of an operation is refined by a property or method of `storage.operations.command.Returns`.
 
 Two field names are reserved: a gateway sets `patterns` and `owner` from the access key (`api.access.rights.Grant`).
 """
@@ -62,6 +62,16 @@ class Traits(msgspec.Struct, frozen=True):
     right: Right
     """The right that an access key needs."""
     scope: Scope
+    waits: bool = False
+    """Whether the leader may hold it as a long poll. Such an operation, and no other, has the field `wait_ms`.
+
+    Its timeout includes the wait, a shutdown or a disconnect ends the wait, and a key that is revoked meanwhile gets no
+    response.
+    """
+    message_count: Callable[[Any], int] | None = None
+    """Returns the number of messages in its block, whose checksums the leader verifies. Without this trait, the
+    operation is refused if it has a block.
+    """
 
 
 class CommandTraits(Traits, frozen=True, kw_only=True):
@@ -86,6 +96,8 @@ def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> Non
         raise TypeError(f"{name} has no field {traits.scope.field!r}, which {traits.scope} needs.")
     if traits.scope is Scope.ONE_SHARD and {"queue", "topic", "schedule"}.intersection(fields):
         raise TypeError(f"{name} names a resource, so it must go to that resource's shard. Change its scope.")
+    if traits.waits != ("wait_ms" in fields):
+        raise TypeError(f"{name} needs both the field 'wait_ms' and the trait waits=True, or neither.")
     if traits.scope is Scope.ALL_SHARDS and traits.right not in _CLUSTER_RIGHTS and "patterns" not in fields:
         raise TypeError(f"{name} would ignore the patterns of an access key. Give it the field 'patterns'.")
 

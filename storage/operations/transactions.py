@@ -38,11 +38,17 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
         runs_while_paused=False,
         only_moves_messages=True,
         cost=_cost_of_steps,
+        message_count=lambda transaction: sum(send.count for send in transaction.sends),
     )
 
     steps: list[Step]
     block_bytes: list[int] = []
     """The size of each send's block. The item's block is their concatenation."""
+
+    @property
+    def sends(self) -> list[Send]:
+        """The steps that have a block."""
+        return [step for step in self.steps if isinstance(step, Send)]
 
     @property
     def is_valid(self) -> bool:
@@ -54,7 +60,7 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
         )
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return max(map(level_of, self.steps), default=LEVEL_MIN)
 

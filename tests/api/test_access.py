@@ -29,7 +29,6 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations import entry
 from trimaran.storage.operations.access_keys import ListAccessKeys, RevokeAccessKey
 from trimaran.storage.operations.entry import AnyOperation, Keyed, Operation
-from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.queues import GetQueue, ListQueues, PutQueue
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send
@@ -355,20 +354,33 @@ async def test_revoked_key_gets_no_messages_from_a_pending_long_poll(node: Gatew
     assert [message["attempt"] for message in received["messages"]] == [1]
 
 
-async def test_revoked_key_gets_no_result_from_a_pending_completion_wait(
-    node: Gateway, monkeypatch: pytest.MonkeyPatch
+LONG_POLLS = {
+    "Receive": ("POST", "/v1/queues/jobs/receive", {}),
+    "AwaitCompletion": ("GET", "/v1/queues/jobs/await?message_id=1"),
+    "GetWorkflow": ("GET", "/v1/queues/jobs/workflows/w"),
+}
+"""A request for each operation that waits."""
+
+
+@pytest.mark.parametrize(
+    "kind", [each for each in typing.get_args(AnyOperation) if "wait_ms" in each.__struct_fields__]
+)
+async def test_key_that_is_revoked_during_a_wait_gets_no_response(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, kind: type
 ) -> None:
-    make_key(node, PRODUCER, SECRET, "producer")
-    await asked(node, PRODUCER, "POST", "/v1/queues/jobs/messages", {"body": "a"})
+    make_key(node, PRODUCER, SECRET, "admin")
+    await asked(node, PRODUCER, "POST", "/v1/queues/jobs/messages", {"messages": [{"body": "a"}, {"body": "b"}]})
+    await asked(node, PRODUCER, "POST", "/v1/queues/jobs/workflows/w", {"nodes": [{"message": {"body": ""}}]})
+    assert (await asked(node, PRODUCER, *LONG_POLLS[kind.__name__])).status == 200
     submit = node.client.submit
 
     async def revoke_first(operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
-        if isinstance(operation, AwaitCompletion):
+        if isinstance(operation, kind):
             await submit(RevokeAccessKey(PRODUCER), timeout_ms=timeout_ms)
         return await submit(operation, block, timeout_ms=timeout_ms)
 
     monkeypatch.setattr(node.client, "submit", revoke_first)
-    assert (await asked(node, PRODUCER, "GET", "/v1/queues/jobs/await?message_id=1")).status == 401
+    assert (await asked(node, PRODUCER, *LONG_POLLS[kind.__name__])).status == 401
 
 
 async def test_revoking_the_last_key_restores_keyless_access(node: Gateway) -> None:

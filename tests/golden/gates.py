@@ -105,5 +105,5 @@ def check(level: int) -> None:
         for addition, request in newer_requests(level)
         if symbols.level_of(request) <= level
     ]
-    advice = "Give it the open level, in the `traits` or the `level_of_values` of its operation. See CONTRIBUTING.md."
+    advice = "Give it the open level, in its operation's `traits` or `level_required_by_values`. See CONTRIBUTING.md."
     assert not ungated, "\n".join([*ungated[:10], advice])

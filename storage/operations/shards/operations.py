@@ -176,7 +176,7 @@ class ListPart(Returns[Any], frozen=True, tag=149):
     """The shard that the gateway expects. Until `EndSplit`, a new shard still has the names of its parent."""
 
     @property
-    def level_of_values(self) -> int:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
         return level_of(self.query)
 

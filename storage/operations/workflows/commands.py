@@ -74,6 +74,7 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
         runs_while_paused=False,
         only_moves_messages=False,
         cost=_cost_of_upload,
+        message_count=lambda upload: len(upload.steps),
     )
 
     queue: str
@@ -126,6 +127,7 @@ class CompleteStep(Command[Done], frozen=True, tag=161):
         runs_while_paused=False,
         only_moves_messages=True,
         cost=_cost_of_progress,
+        message_count=lambda completion: int(completion.has_result),
     )
 
     queue: str

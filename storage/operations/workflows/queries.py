@@ -14,7 +14,7 @@ from trimaran.storage.rights import Right
 class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
     """Wait up to `wait_ms` until a workflow has ended or failed, and return it. `queue` is any of its queues."""
 
-    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE, waits=True)
 
     queue: str
     workflow: str
