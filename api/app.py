@@ -110,8 +110,11 @@ class HttpServer:
     ) -> None:
         """With a `certificate`, serve only HTTPS."""
         app = application(client, settings, outer_middlewares)
-        self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
-        self.keys, self._streams = app[KEYS], app[STREAMS]
+        self._drain = app[DRAIN]
+        self.meter = app[METER]
+        self.tables = app[TABLES]
+        self.keys = app[KEYS]
+        self._streams = app[STREAMS]
         # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
         shortcuts = Shortcuts((lambda _: None) if outer_middlewares else shortcut_for, settings.request_bytes_max)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)

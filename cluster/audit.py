@@ -80,7 +80,8 @@ class AuditLog:
             with os.fdopen(descriptor, "ab") as file:
                 file.write(b"\n" if self._is_torn else b"")
                 file.write(b"".join(msgspec.json.encode(record) + b"\n" for record in records))
-                self._is_torn, is_full = False, file.tell() > FILE_BYTES_MAX
+                self._is_torn = False
+                is_full = file.tell() > FILE_BYTES_MAX
             if is_full:
                 self._path.replace(self._path.with_suffix(".old"))
         except OSError as error:

@@ -38,7 +38,8 @@ class ElectionLog:
     """Logs the changes in an engine's election and handover counters, and adds them to the metrics."""
 
     def __init__(self, node: str, metrics: ReplicaMetrics) -> None:
-        self._node, self._metrics = node, metrics
+        self._node = node
+        self._metrics = metrics
         self._steps: Counter[str] = Counter()
         self._handovers: Counter[Cause] = Counter()
         self._pre_vote_logged_s = -inf

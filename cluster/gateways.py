@@ -129,10 +129,18 @@ class Gateways:
         audit records, and `key_usage` their uses of access keys. `capacity()` returns the free space and the ports for
         further replicas on this node.
         """
-        self._node, self._lifecycle, self._peers, self._presence = node, lifecycle, peers, presence
-        self._measure, self._cause, self._add_member_error = measure, cause, add_member_error
-        self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
-        self._key_usage, self._capacity = key_usage, capacity
+        self._node = node
+        self._lifecycle = lifecycle
+        self._peers = peers
+        self._presence = presence
+        self._measure = measure
+        self._cause = cause
+        self._add_member_error = add_member_error
+        self._tick_soon = tick_soon
+        self._tick_by = tick_by
+        self._audit = audit
+        self._key_usage = key_usage
+        self._capacity = capacity
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """The name of each gateway, and the metrics that it last reported."""
@@ -305,7 +313,9 @@ class Gateways:
         """Answer local reads and digest requests, and send a report if it has changed or is due. Return the report."""
         self._answer_local_reads()
         self._digests.answer()
-        report, last, now_s = self._report(), self._last, time.monotonic()
+        report = self._report()
+        last = self._last
+        now_s = time.monotonic()
         self._check_silence(now_s)
         is_recent = last is not None and now_s - self._last_s < self._interval_s(report)
         if last is not None and is_recent and _urgent_fields(report) == _urgent_fields(last):
@@ -315,10 +325,12 @@ class Gateways:
             if last is not None and last.serving and not report.serving:
                 # The objects of the leader's term are garbage now, and a pause delays no client.
                 garbage_collection.unfreeze()
-        self._last, self._last_s = report, now_s
+        self._last = report
+        self._last_s = now_s
         encoded = msgspec.msgpack.encode(self._with_members(report))
         if report.serving or encoded != self._sent or now_s - self._sent_s >= SAME_REPORT_S:
-            self._sent, self._sent_s = encoded, now_s
+            self._sent = encoded
+            self._sent_s = now_s
             for gateway in self._connected:
                 gateway.send(REPORT, encoded)
         return report
@@ -351,7 +363,8 @@ class Gateways:
     def _report(self) -> Report:
         """Return the replica's report, corrected with this process's knowledge of connections and self-checks."""
         replica = self._lifecycle.replica
-        report, voters = replica.report(), replica.engine.membership.voters
+        report = replica.report()
+        voters = replica.engine.membership.voters
         reachable = sum(name == self._node or self._peers.reachable(name) for name in voters)
         has_quorum = report.has_quorum and 2 * reachable > len(voters)
         has_no_leader = report.leader is None and not report.is_removed
@@ -397,7 +410,8 @@ class _Digests:
     """Computes digests of this replica's state on request. One digest serves all requests that preceded its start."""
 
     def __init__(self, lifecycle: Lifecycle, tick_soon: Callable[[], None]) -> None:
-        self._lifecycle, self._tick_soon = lifecycle, tick_soon
+        self._lifecycle = lifecycle
+        self._tick_soon = tick_soon
         self._current: BackgroundRead | None = None
         self._served: list[tuple[Connection, int]] = []
         self._waiting: list[tuple[Connection, int]] = []
@@ -414,7 +428,9 @@ class _Digests:
 
     def reset(self) -> None:
         """Requeue all requests, because the store was replaced."""
-        self._waiting, self._served, self._current = self._served + self._waiting, [], None
+        self._waiting = self._served + self._waiting
+        self._served = []
+        self._current = None
 
     def answer(self) -> None:
         """Start a digest if requests are waiting, and respond to them when it has finished."""
@@ -432,7 +448,8 @@ class _Digests:
             answer = DigestResponse(0, found.applied[0], found.digest, found.records)
         except DamageError as error:
             answer = DigestResponse(0, 0, b"", 0, f"this replica is damaged: {error}")
-            self._served, self._waiting = self._served + self._waiting, []
+            self._served = self._served + self._waiting
+            self._waiting = []
             if store is not None:
                 self._lifecycle.report_damage(error)
                 self._tick_soon()

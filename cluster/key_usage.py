@@ -30,7 +30,8 @@ class KeyUsage:
 
     def __init__(self, path: Path | None) -> None:
         """Load the file, if it exists. Unreadable lines are skipped."""
-        self._path, self._is_failing = path, False
+        self._path = path
+        self._is_failing = False
         self.last_ms: dict[str, int] = {}
         with suppress(OSError):
             for line in path.read_bytes().splitlines() if path is not None else ():

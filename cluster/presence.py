@@ -79,13 +79,15 @@ class Announcer:
         self._changed[consumer] = None
 
     def _announce_changes(self) -> None:
-        changed, self._changed = list(self._changed), {}
+        changed = list(self._changed)
+        self._changed = {}
         self._announce(changed, list(self._replicas))
 
     def _announce(self, consumers: list[Consumer], replicas: list[Connection]) -> None:
         for start in range(0, len(consumers), UPDATE_CONSUMERS_MAX):
             part = consumers[start : start + UPDATE_CONSUMERS_MAX]
-            arrived, left = [each for each in part if each in self], [each for each in part if each not in self]
+            arrived = [each for each in part if each in self]
+            left = [each for each in part if each not in self]
             encoded = msgspec.msgpack.encode(PresenceUpdate(0, arrived, left))
             for replica in replicas:
                 replica.send(CONTROL_REQUEST, encoded)
@@ -138,7 +140,8 @@ class Presence:
         self._checked_s = now_s
         for gateway, known in self._gateways.items():
             if gateway.heard_s != known.heard_s:
-                known.heard_s, known.quiet_checks = gateway.heard_s, 0
+                known.heard_s = gateway.heard_s
+                known.quiet_checks = 0
             elif known.quiet_checks or known.consumers or has_waiting_receives:
                 known.quiet_checks += 1
                 if known.quiet_checks == 1:

@@ -82,7 +82,8 @@ class ReplicaProcess:
         )
         self._tls = Tls(config.tls, config.node) if config.tls is not None else None
         self._keys = read_keys(Path(config.storage_key)) if config.storage_key else []
-        self._meter, self._metrics = ProcessMeter(), ReplicaMetrics()
+        self._meter = ProcessMeter()
+        self._metrics = ReplicaMetrics()
         assignment = self._assignment = Assignment(config)
         self._name = assignment.name
         self._presence = Presence()
@@ -210,7 +211,8 @@ class ReplicaProcess:
 
         If they differ, a membership change in the log takes precedence. Without one, raises `UnusableError`.
         """
-        config, engine = self._config, self._replica.engine
+        config = self._config
+        engine = self._replica.engine
         if isinstance(engine, EngineStub) or config.replica:
             return
         members = {name: address for name, address in engine.membership.members.items() if not shard_of(name)}
@@ -246,7 +248,8 @@ class ReplicaProcess:
         tls_watcher = forever(self._tls.watch()) if self._tls is not None else None
         self._meter.start()
         self._tick_soon()
-        hello, applied_index = self._handshake.hello(), self._replica.report().applied_index
+        hello = self._handshake.hello()
+        applied_index = self._replica.report().applied_index
         cluster = None if hello.blank else hello.cluster
         _log.info("shard started", listen=listen, cluster=cluster, applied_index=applied_index)
         stopped = asyncio.Event()
@@ -335,7 +338,8 @@ class ReplicaProcess:
 
     def _found_if_decided(self) -> None:
         """Turn this copy into a replica of the new shard, once the layout has the decision of its split."""
-        assignment, copy = self._assignment, self._replica
+        assignment = self._assignment
+        copy = self._replica
         if not assignment.is_founded_now(isinstance(copy, Replica) and copy.engine.is_fenced):
             return
         _log.info("founding a shard", shard=assignment.shard, replicas=list(assignment.peers))
@@ -399,7 +403,8 @@ class ReplicaProcess:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._wakeup_s, delay_s = wakeup_s, wakeup_s - time.monotonic()
+        self._wakeup_s = wakeup_s
+        delay_s = wakeup_s - time.monotonic()
         if delay_s <= 0:
             self._tick_soon()
         else:
@@ -455,8 +460,10 @@ class ReplicaProcess:
         shard.replica = self._metrics
         shard.refused = sum(port.refused for port in self._ports)
         if (store := self._lifecycle.store) is not None:
-            shard.store_bytes, shard.file_bytes = store.used_bytes, store.file_bytes
-            shard.moved_bytes, shard.living_bytes = store.compacted_bytes, store.live_bytes
+            shard.store_bytes = store.used_bytes
+            shard.file_bytes = store.file_bytes
+            shard.moved_bytes = store.compacted_bytes
+            shard.living_bytes = store.live_bytes
         shard.damaged_entries = self._lifecycle.damaged_entries
         return shard
 

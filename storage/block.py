@@ -112,7 +112,8 @@ def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
 
     Raises `BadChecksumError`.
     """
-    begin, numbers = 0, iter(rows)
+    begin = 0
+    numbers = iter(rows)
     for body_bytes, properties_bytes, checksum in zip(numbers, numbers, numbers, strict=True):
         end = begin + body_bytes + properties_bytes
         message = data[begin:end]
@@ -140,7 +141,8 @@ def is_damaged(block: bytes | memoryview, count: int) -> bool:
     found = lengths(block, count)
     if found is None:
         return False
-    view, places = memoryview(block), accumulate(found[1], initial=ROW_BYTES * count)
+    view = memoryview(block)
+    places = accumulate(found[1], initial=ROW_BYTES * count)
     return [crc32(view[begin:end]) for begin, end in pairwise(places)] != [*table(block, count)[2::3]]
 
 
@@ -156,7 +158,8 @@ def join(chosen: Iterable[StoredMessage]) -> bytes:
 
 def split_block(block: bytes | memoryview, count: int) -> Iterator[bytes]:
     """Split a block of `count` messages into one block per message."""
-    view, begin = memoryview(block), ROW_BYTES * count
+    view = memoryview(block)
+    begin = ROW_BYTES * count
     rows = table(block, count)
     for position in range(count):
         end = begin + rows[3 * position] + rows[3 * position + 1]

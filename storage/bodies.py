@@ -47,7 +47,8 @@ def ranges(block: BlockSlice) -> list[Range]:
     Reading any part of `block` stays within one of these ranges, because the gap between the rows and the data of a
     part is never smaller than that of the whole.
     """
-    rows_place, rows_bytes = block.offset + ROW_BYTES * block.first, ROW_BYTES * block.count
+    rows_place = block.offset + ROW_BYTES * block.first
+    rows_bytes = ROW_BYTES * block.count
     if block.place - rows_place - rows_bytes <= NEAR_BYTES:
         return [(rows_place, block.place + block.size - rows_place)]
     return [(rows_place, rows_bytes), (block.place, block.size)]
@@ -62,7 +63,8 @@ def read_block(state: State, chunk: Chunk, block: BlockSlice, first: int) -> Ite
     index = chunk.index
     found = [state.read(index, offset, size) for offset, size in ranges(block)]
     data = memoryview(found[-1])[-block.size :] if block.size else memoryview(b"")
-    rows, done = table(found[0], block.count), 0
+    rows = table(found[0], block.count)
+    done = 0
     try:
         # Rows that were zeroed on disk describe empty messages, which would pass their checksums.
         if sum(rows[::3]) + sum(rows[1::3]) != block.size:
@@ -83,7 +85,9 @@ def _one_by_one(rows: bytes, data: memoryview, sizes: Iterable[int]) -> Iterator
     Garbled messages are marked as binary: their text and properties may not decode.
     """
     for position, size in enumerate(sizes):
-        row, message, data = rows[ROW_BYTES * position : ROW_BYTES * (position + 1)], data[:size], data[size:]
+        row = rows[ROW_BYTES * position : ROW_BYTES * (position + 1)]
+        message = data[:size]
+        data = data[size:]
         body_bytes, properties_bytes, _ = table(row, 1)
         if is_intact_message(row, message):
             yield StoredMessage(message, body_bytes)

@@ -80,7 +80,8 @@ _Conversion = Callable[[Calendar, int], int]
 @cache
 def _fields_of(kind: type[msgspec.Struct]) -> tuple[list[tuple[str, _Conversion]], list[str]]:
     """Return the fields that are instants, each with its conversion, and the names of those that contain some."""
-    hints, names = get_type_hints(kind, include_extras=True), kind.__struct_fields__
+    hints = get_type_hints(kind, include_extras=True)
+    names = kind.__struct_fields__
     conversions: list[tuple[Any, _Conversion]] = [(Instant, Calendar.date_of), (Since, Calendar.date_by_age)]
     instants = [(name, date) for name in names for hint, date in conversions if hints[name] == hint]
     return instants, [name for name in names if _has_instants(hints[name])]

@@ -42,7 +42,8 @@ def find_chunk(state: State, queue: Queue, message_id: int) -> tuple[int, Chunk]
     found = state.floor(keys.chunk_prefix(queue.number), keys.u64(message_id))
     if found is None:
         return None
-    chunk_id, chunk = keys.read_u64(found[0][5:]), records.decode_chunk(found[1])
+    chunk_id = keys.read_u64(found[0][5:])
+    chunk = records.decode_chunk(found[1])
     return (chunk_id, chunk) if message_id < chunk_id + chunk.count else None
 
 
@@ -71,7 +72,8 @@ def segments_after(state: State, queue: Queue, after: int) -> Iterator[tuple[int
     found = find_chunk(state, queue, after + 1)
     start = found[0] if found is not None else after + 1
     for key, record in state.scan(prefix, keys.u64(start)):
-        chunk_id, chunk = keys.read_u64(key[5:]), records.decode_chunk(record)
+        chunk_id = keys.read_u64(key[5:])
+        chunk = records.decode_chunk(record)
         for segment in chunk.segments:
             if chunk_id + segment.first + segment.count > after + 1:
                 yield chunk_id, chunk, segment
@@ -101,7 +103,9 @@ def spread(state: State, name: str, message_id: int, count: int) -> int:
     number = state.get(keys.name_key(name))
     if number is None or not 0 <= message_id < message_id + count <= ID_END:
         return 1
-    prefix, last_id, found = keys.chunk_prefix(keys.read_u32(number)), message_id + count - 1, 0
+    prefix = keys.chunk_prefix(keys.read_u32(number))
+    last_id = message_id + count - 1
+    found = 0
     while last_id >= message_id and found < ENTRY_COST_MAX and (chunk := state.floor(prefix, keys.u64(last_id))):
         found += 1 + len(chunk[1]) * min(count, CHUNK_MESSAGES_MAX) // CHUNK_MESSAGES_MAX // _RECORD_BYTES
         last_id = keys.read_u64(chunk[0][len(prefix) :]) - 1

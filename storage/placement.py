@@ -39,7 +39,8 @@ class Ownership:
     """A shard's placement, prepared for lookups."""
 
     def __init__(self, placement: Placement) -> None:
-        self.placement, split = placement, placement.split
+        self.placement = placement
+        split = placement.split
         self.is_fenced = split is not None and split.fence_index > 0
         fence = [Step(placement.shard, split.patterns, -1)] if split is not None and self.is_fenced else []
         self._routes = Routes([*placement.steps, *fence])
@@ -81,5 +82,6 @@ def listed(state: State, patterns: Sequence[str] = ()) -> Callable[[str], object
 
     After a split, a shard still holds the other shard's resources until it has deleted them.
     """
-    is_match, ownership = matcher(patterns), find_ownership(state)
+    is_match = matcher(patterns)
+    ownership = find_ownership(state)
     return is_match if ownership is None else lambda name: is_match(name) and ownership.owns(name)

@@ -39,7 +39,9 @@ def matches_whole(pattern: str, name: str) -> bool:
     first, *others = pattern.split("*")
     if not others:
         return name == pattern
-    last, at, end = others.pop(), len(first), len(name)
+    last = others.pop()
+    at = len(first)
+    end = len(name)
     if not name.startswith(first) or len(first) + len(last) > end or not name.endswith(last):
         return False
     for part in others:

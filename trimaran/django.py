@@ -82,13 +82,15 @@ class TrimaranBackend(BaseTaskBackend):
         facts = {"priority": task.priority, "queue_name": task.queue_name, "enqueued_at": datetime.now(UTC).isoformat()}
         options = Options(priority=self.app.priorities.level(task.priority))
         if task.run_after is not None:
-            options["at"], facts["run_after"] = task.run_after, task.run_after.isoformat()
+            options["at"] = task.run_after
+            facts["run_after"] = task.run_after.isoformat()
         options["attributes"] = {ATTRIBUTE: json.dumps(facts)}
         result = to_result(self, facts | {"args": list(args), "kwargs": dict(kwargs)}, "", "READY", task)
         sender = self.app.tasks[PLAIN if self.app.register(task).timeout_s is None else TIMED]
         encoded = json.dumps([task.module_path, result.args, result.kwargs])  # Keys become text.
         call = json.loads(encoded, parse_constant=_refuse_constant)
-        queue, outbox = sanitize_name(task.queue_name), self.options.get("OUTBOX")
+        queue = sanitize_name(task.queue_name)
+        outbox = self.options.get("OUTBOX")
         with_options = sender.using(queue=queue, **options)
         job = Outbox(outbox).enqueue(with_options.bind(*call)) if outbox else with_options.enqueue(*call)
         object.__setattr__(result, "id", f"{queue}:{job.id}")

@@ -74,7 +74,8 @@ class TrimaranBroker(Broker):
             options["delay"] = delay / 1000
         if (priority := message.options.get("broker_priority")) is not None:
             options["priority"] = priority
-        queue, body = self.queue(message.queue_name), to_body(message.encode())
+        queue = self.queue(message.queue_name)
+        body = to_body(message.encode())
         try:
             queue.send(body, **options)
         except NotFound:
@@ -113,7 +114,9 @@ class _Consumer(Consumer):
     """Passes up to `prefetch` messages to dramatiq at a time. The rest wait in the intake, which can release them."""
 
     def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
-        self._queue, self._prefetch, self._timeout_s = queue, prefetch, timeout / 1000
+        self._queue = queue
+        self._prefetch = prefetch
+        self._timeout_s = timeout / 1000
         self._wakeup = Event()
         self._intake = Intake(queue.core, prefetch, self._wakeup.set, grows=not QUEUE_PREFETCH)
         self._passed: dict[str, AsyncMessage[Any]] = {}
@@ -141,7 +144,8 @@ class _Consumer(Consumer):
             except DecodeError:
                 in_background(self._dead_letter(message, "not a dramatiq message"))
                 continue
-            proxy.receipt, proxy.result = message.receipt, None
+            proxy.receipt = message.receipt
+            proxy.result = None
             self._passed[message.receipt] = message
             return proxy  # type: ignore[no-any-return]
         return None
@@ -239,7 +243,8 @@ class TrimaranResults(ResultBackend):
             ResultTimeout: The result did not become available in time.
             ResultFailure: The actor failed, its result could not be stored, or the message was removed without running.
         """
-        queue, previous_id = self._broker.queue(message.queue_name), 0
+        queue = self._broker.queue(message.queue_name)
+        previous_id = 0
         until_ms = current_millis() + (DEFAULT_TIMEOUT if timeout is None else timeout)
         while True:  # dramatiq retries by sending a new message with the same key.
             left_s = max(0, until_ms - current_millis()) / 1000 if block else 0

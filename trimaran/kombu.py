@@ -73,7 +73,8 @@ class Channel(Topology):
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
         """Publish to the exchange, or else send to the queue `routing_key`. Returns once the message is durable."""
         self._inplace_augment_message(message, exchange, routing_key)
-        body, options = dumps(message), self._options(message)
+        body = dumps(message)
+        options = self._options(message)
         if exchange:
             if has_wildcards(routing_key):
                 options["attributes"] = {LITERAL_KEY: routing_key}
@@ -90,7 +91,9 @@ class Channel(Topology):
 
     def _options(self, message: dict[str, Any]) -> Options:
         """Return the send options for a message. A Celery task's id becomes its key, and its ETA its delivery time."""
-        headers, properties, options = message["headers"], message["properties"], Options()
+        headers = message["headers"]
+        properties = message["properties"]
+        options = Options()
         if priority := self._get_message_priority(message):
             options["priority"] = priority
         if (expiration := properties.get("expiration")) is not None:

@@ -93,13 +93,16 @@ class Audit:
         if change is None:
             return
         second_ms = int(time.time()) * 1000  # identical records within one second are merged
-        on, part, address = change.on[:NAME_CHARACTERS_MAX], change.part[:NAME_CHARACTERS_MAX], request.remote or ""
+        on = change.on[:NAME_CHARACTERS_MAX]
+        part = change.part[:NAME_CHARACTERS_MAX]
+        address = request.remote or ""
         record = ChangeRecord(
             second_ms, "", change.key, address, change.what, on, status, refusal, 1, change.key_note, change.details
         )
         if refusal and record not in self._pending:
             if self._refused[change.key] >= REFUSED_MAX:
-                record, part = msgspec.structs.replace(record, on="…"), ""
+                record = msgspec.structs.replace(record, on="…")
+                part = ""
             else:
                 self._refused[change.key] += 1
         self._pending[record] += 1

@@ -188,7 +188,8 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
         names = [name for name in names if new[name] != defaults.get(name)]
     elif isinstance(operation, _WITH_UNSET_FIELDS) and not (old and new):
         names = [name for name in names if (old or new)[name]]
-    details, size = list[Detail](), 0
+    details = list[Detail]()
+    size = 0
     for name in sorted(names, key=lambda name: "." in name):  # many labels must not displace a setting
         if size >= DETAILS_BYTES_MAX:
             return (*details, Detail("more", new=str(len(names) - len(details))))

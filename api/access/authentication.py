@@ -70,23 +70,28 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
     if right not in AUDITED_RIGHTS or request.method in READ_METHODS or _only_checks(request):
         _check_route(request, right)
         return await handler(request)
-    what, names = request.match_info.handler.__name__.replace("_", " "), [*request.match_info.values(), "", ""]
+    what = request.match_info.handler.__name__.replace("_", " ")
+    names = [*request.match_info.values(), "", ""]
     owner = request[GRANT].owner
     request[CHANGE] = Change(owner, request.app[KEYS].note_of(owner), what, names[0], names[1])
-    status, refusal = ABANDONED, ""
+    status = ABANDONED
+    refusal = ""
     try:
         _check_route(request, right)
         response = await handler(request)
         status = response.status
         return response
     except Problem as problem:
-        status, refusal = problem.status, problem.slug
+        status = problem.status
+        refusal = problem.slug
         raise
     except ClusterError:
-        status, refusal = 503, "cluster-trouble"
+        status = 503
+        refusal = "cluster-trouble"
         raise
     except Exception:
-        status, refusal = 500, "unexpected"
+        status = 500
+        refusal = "unexpected"
         raise
     finally:
         request.app[AUDIT].record(request, status, refusal)
@@ -121,10 +126,8 @@ def revoked() -> Problem:
 
 def too_many(excess: Excess) -> Problem:
     """Return the problem for a request that exceeds a rate limit."""
-    quota, remedy = (
-        excess.quota,
-        "Retry after the Retry-After delay, or have an admin raise the quota: trimaran quotas.",
-    )
+    quota = excess.quota
+    remedy = "Retry after the Retry-After delay, or have an admin raise the quota: trimaran quotas."
     more = {"quota": quota.pattern, "limit": quota.requests_per_s, "remedy": remedy}
     problem = Problem(429, "too-many-requests", "There are too many requests", excess.detail, **more)
     problem.headers["Retry-After"] = str(excess.retry_after_s)
@@ -134,7 +137,8 @@ def too_many(excess: Excess) -> Problem:
 def forbidden(grant: Grant, need: Need) -> Problem:
     """Return the problem for a request that its key does not allow."""
     assert grant.key is not None
-    roles, queues = " and ".join(grant.key.roles), ", ".join(grant.key.queues)
+    roles = " and ".join(grant.key.roles)
+    queues = ", ".join(grant.key.queues)
     where = "" if need.name is None else f" on {need.name[:100]}"
     right = need.right.name.lower().replace("_", " ")
     return Problem(

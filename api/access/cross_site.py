@@ -11,7 +11,8 @@ from trimaran.api.http.request import SETTINGS
 
 def reject_cross_site(request: web.Request) -> None:
     """Raise `Problem` if a browser sent the request on behalf of another site."""
-    site, origin = request.headers.get("Sec-Fetch-Site"), request.headers.get("Origin")
+    site = request.headers.get("Sec-Fetch-Site")
+    origin = request.headers.get("Origin")
     if site is None and origin is None:
         return  # not a browser
     is_own = _is_own_origin(request, origin) if site is None else site in ("same-origin", "none")  # none: by the user

@@ -53,7 +53,9 @@ class KeyCache:
     """
 
     def __init__(self, client: ShardRouter, seal: SealFile, timeout_ms: int) -> None:
-        self._client, self.seal_file, self._timeout_ms = client, seal, timeout_ms
+        self._client = client
+        self.seal_file = seal
+        self._timeout_ms = timeout_ms
         self.uses = KeyUses(client)
         self._key_set = NO_KEYS
         self._fetching: asyncio.Task[None] | None = None

@@ -5,7 +5,8 @@ from __future__ import annotations
 import secrets
 import string
 
-ID_PREFIX, ID_CHARACTERS = "TRI", 20
+ID_PREFIX = "TRI"
+ID_CHARACTERS = 20
 SECRET_CHARACTERS = 40
 """Letters and digits: 238 bits, and nothing that needs quoting in a shell or a URL."""
 

@@ -39,16 +39,21 @@ class Throttle:
     def __init__(
         self, quotas: Sequence[Quota], nodes: Callable[[], int], monotonic: Callable[[], float] = time.monotonic
     ) -> None:
-        self._quotas, self._nodes, self._monotonic = quotas, nodes, monotonic
+        self._quotas = quotas
+        self._nodes = nodes
+        self._monotonic = monotonic
         self._used_until_s: dict[str, float] = {}
         """For each quota, the time until which its allowance is already spent."""
-        self._node_count, self._counted_s = 1, -inf
+        self._node_count = 1
+        self._counted_s = -inf
 
     def excess(self, owner: str, names: frozenset[str]) -> Excess | None:
         """Count a request by the access key `owner` on the resources `names`, or return the limit that it exceeds."""
-        now_s, used_s = self._monotonic(), dict[str, float]()
+        now_s = self._monotonic()
+        used_s = dict[str, float]()
         if now_s >= self._counted_s + COUNT_NODES_S:
-            self._node_count, self._counted_s = self._nodes(), now_s
+            self._node_count = self._nodes()
+            self._counted_s = now_s
         for quota in self._quotas:
             pattern = quota.pattern
             if not (pattern == owner if is_for_key(pattern) else any(matches(pattern, name) for name in names)):

@@ -41,7 +41,10 @@ class AccessReset:
     """Watches one data directory for a reset request, and carries it out."""
 
     def __init__(self, client: ShardRouter, seal: SealFile, data: Path, timeout_ms: int) -> None:
-        self._client, self._seal, self._data, self._timeout_ms = client, seal, data, timeout_ms
+        self._client = client
+        self._seal = seal
+        self._data = data
+        self._timeout_ms = timeout_ms
         self._blocked = ""
         """Why the pending request could not be carried out at the last attempt."""
         self._done = ""
@@ -84,7 +87,8 @@ class AccessReset:
             (self._data / REQUEST_FILE).unlink()
 
     async def _reset(self, request: ResetRequest) -> None:
-        sealer, keys = self._seal.sealer(), await self._keys()
+        sealer = self._seal.sealer()
+        keys = await self._keys()
         if request.seal_key_lost:
             self._check_nodes_agree(sealer)
         elif decrypts_none(sealer, keys.values()):

@@ -24,7 +24,8 @@ SEAL_KEY = "seal.key"
 """The default file name."""
 REMEDY = f"create one with `trimaran keys seal-key {SEAL_KEY}`, and restart every node with --seal-key {SEAL_KEY}"
 _FORMAT = b"\x01"
-_FINGERPRINT_BYTES, _NONCE_BYTES = 4, 12
+_FINGERPRINT_BYTES = 4
+_NONCE_BYTES = 12
 _log = structlog.get_logger()
 
 
@@ -55,7 +56,8 @@ class Sealer:
         from cryptography.exceptions import InvalidTag
 
         head = len(_FORMAT) + _FINGERPRINT_BYTES
-        nonce, content = sealed[head : head + _NONCE_BYTES], sealed[head + _NONCE_BYTES :]
+        nonce = sealed[head : head + _NONCE_BYTES]
+        content = sealed[head + _NONCE_BYTES :]
         if not self.has_sealed(sealed):
             raise SealError(
                 "the secret was sealed with another seal key: copy the other nodes' seal key here or, if it is lost, "
@@ -84,7 +86,8 @@ class SealFile:
         seen = _version(self.path)
         if self._sealer is None or seen != self._seen:
             try:
-                self._sealer, self.error = Sealer(read(self.path)), None
+                self._sealer = Sealer(read(self.path))
+                self.error = None
                 _log.info("seal key read", file=str(self.path))
             except SealError as error:
                 if self._sealer is None:

@@ -62,9 +62,11 @@ class Signer:
 
         private_key = serialization.load_der_private_key(key.private_key, None)
         assert isinstance(private_key, rsa.RSAPrivateKey)
-        self._key, self._padding = private_key, padding.PKCS1v15()
+        self._key = private_key
+        self._padding = padding.PKCS1v15()
         self._hashes = {1: hashes.SHA1(), 2: hashes.SHA256()}
-        self.certificate, self.path = key.certificate, certificate_path(key.certificate)
+        self.certificate = key.certificate
+        self.path = certificate_path(key.certificate)
 
     def sign(self, notification: Mapping[str, object], version: int) -> str:
         """Return the `Signature` of a notification for a `SignatureVersion`."""

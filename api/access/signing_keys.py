@@ -43,7 +43,9 @@ class SigningKeys:
     """Fetches and creates signing keys. These operations are the gateway's own, so no access key is checked."""
 
     def __init__(self, client: ShardRouter, seal_file: SealFile, timeout_ms: int) -> None:
-        self._client, self._seal_file, self._timeout_ms = client, seal_file, timeout_ms
+        self._client = client
+        self._seal_file = seal_file
+        self._timeout_ms = timeout_ms
         self._stored = SigningKeyList(None, [])
         self._signer: Signer | None = None
         self._checked_s = self._retry_s = -math.inf

@@ -203,12 +203,14 @@ def _check_time(claim: Claim, now: datetime) -> None:
     """Check that `now` is within 15 minutes of the signing time. A presigned URL is valid until it expires instead."""
     stamp = _stamp(claim.at)
     if claim.at - now > SKEW:
-        earliest, present = (now + SKEW).strftime(_STAMP), now.strftime(_STAMP)
+        earliest = (now + SKEW).strftime(_STAMP)
+        present = now.strftime(_STAMP)
         raise _mismatch(f"Signature not yet current: {stamp} is still later than {earliest} ({present} + 15 min.)")
     if claim.expires_s is not None and now - claim.at > timedelta(seconds=claim.expires_s):
         raise SignatureError("RequestExpiredException", "Request has expired.")
     if claim.expires_s is None and now - claim.at > SKEW:
-        latest, present = (now - SKEW).strftime(_STAMP), now.strftime(_STAMP)
+        latest = (now - SKEW).strftime(_STAMP)
+        present = now.strftime(_STAMP)
         raise _mismatch(f"Signature expired: {stamp} is now earlier than {latest} ({present} - 15 min.)")
 
 
@@ -234,7 +236,8 @@ def _canonical_requests(
     received, _, query = request.target.partition("?")
     if not received.startswith("/"):  # absolute form, as sent to proxies: http://host/path
         received = "/" + received.partition("://")[2].partition("/")[2]
-    query, body_digest = _canonical_query(query), hashlib.sha256(request.body).hexdigest()
+    query = _canonical_query(query)
+    body_digest = hashlib.sha256(request.body).hexdigest()
     for each in (headers, *({**headers, "host": [host]} for host in request.other_hosts)):
         lines = [f"{name}:{','.join([' '.join(value.split()) for value in each.get(name, ())])}" for name in signed]
         for path in dict.fromkeys((*request.other_paths, received)):

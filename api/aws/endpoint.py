@@ -91,11 +91,13 @@ async def _handle(request: web.Request) -> web.Response:
         if CERTIFICATE_PATH.search(request.path):
             return await _certificate(request)
         return web.Response(status=404, body=b"<UnknownOperationException/>", content_type=protocols.XML_TYPE)
-    request_id, refusal = _request_id(), None
+    request_id = _request_id()
+    refusal = None
     dialect = SQS_JSON if "X-Amz-Target" in request.headers else SQS_QUERY
     try:
         if is_subscribe_url(request):
-            sender, body = ANONYMOUS, b""
+            sender = ANONYMOUS
+            body = b""
         else:
             sender, body = await authenticate(request, _SERVICES_IN_JSON if dialect.is_json else _SERVICES_IN_QUERY)
         content: bytes | dict[str, str] = body
@@ -170,7 +172,8 @@ def _request_id() -> str:
 
 async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
     """Return the parameters of a query request. At a queue's own path, `QueueUrl` defaults to that path."""
-    path, query_string = request.rel_url.raw_path, request.raw_path.partition("?")[2]
+    path = request.rel_url.raw_path
+    query_string = request.raw_path.partition("?")[2]
     given = query.parameters(query_string.encode("utf-8", "surrogateescape"))
     if len(body) > INLINE_BYTES:
         given |= await request.app[DECODER].read(request, dict[str, str], query.parameters, body)
@@ -203,13 +206,15 @@ def base_url(request: web.Request) -> str:
     settings = request.app[SETTINGS]
     if settings.public_url:
         return settings.public_url.rstrip("/")
-    scheme, host = request.scheme, request.headers.get("Host", "")
+    scheme = request.scheme
+    host = request.headers.get("Host", "")
     if settings.trust_forwarded:
         scheme = first_value(request.headers.get("X-Forwarded-Proto", scheme))
         host = first_value(request.headers.get("X-Forwarded-Host", host))
     if not is_host(host) or scheme not in ("http", "https"):
         address = request.transport.get_extra_info("sockname") if request.transport is not None else None
-        scheme, host = request.scheme, "{}:{}".format(*address[:2]) if address else "localhost"
+        scheme = request.scheme
+        host = "{}:{}".format(*address[:2]) if address else "localhost"
     return f"{scheme}://{host}"
 
 
@@ -264,7 +269,8 @@ def _header(request: web.Request, name: str) -> str | None:
 
 def _submit(request: web.Request, grant: Grant, service: str, action: str, submitter: Submitter) -> Submit:
     """Build the function that submits this request's operations."""
-    app, reservation = request.app, reservation_of(request)
+    app = request.app
+    reservation = reservation_of(request)
 
     def submit(
         operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None

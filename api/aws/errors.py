@@ -35,7 +35,10 @@ class AwsError(Refusal):
 
     def __init__(self, shape: str, code: str, status: int, message: str) -> None:
         super().__init__(message)
-        self.shape, self.code, self.status, self.message = shape, code, status, xml_safe(message)
+        self.shape = shape
+        self.code = code
+        self.status = status
+        self.message = xml_safe(message)
 
     @property
     def arguments(self) -> tuple[object, ...]:

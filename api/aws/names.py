@@ -98,7 +98,8 @@ class Location(NamedTuple):
         if resource.startswith("arn:"):
             _, _, _, region, account, *_ = *resource.split(":"), "", "", "", ""
         else:
-            region, account = "", resource.rstrip("/").rpartition("/")[0].rpartition("/")[2]
+            region = ""
+            account = resource.rstrip("/").rpartition("/")[0].rpartition("/")[2]
         region = region if _REGION.fullmatch(region) else self.region
         return Location(region, account if _ACCOUNT.fullmatch(account) else self.account)
 

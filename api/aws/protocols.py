@@ -23,7 +23,8 @@ from trimaran.api.aws.sns import shapes as sns_shapes
 from trimaran.api.aws.sqs import shapes as sqs_shapes
 from trimaran.api.http.problem import TOO_DEEP
 
-JSON_TYPE, XML_TYPE = "application/x-amz-json-1.0", "text/xml"
+JSON_TYPE = "application/x-amz-json-1.0"
+XML_TYPE = "text/xml"
 _TARGET = "AmazonSQS."
 _ACTIONS_WITHOUT_QUEUE = {"CreateQueue", "ListQueues"}
 """Actions that are invalid at a queue's own URL."""
@@ -140,7 +141,9 @@ class Dialect(NamedTuple):
         return Rendered(error.status, _headers(XML_TYPE, request_id), body)
 
 
-SQS_JSON, SQS_QUERY, SNS_QUERY = Dialect(SQS, True), Dialect(SQS, False), Dialect(SNS, False)
+SQS_JSON = Dialect(SQS, True)
+SQS_QUERY = Dialect(SQS, False)
+SNS_QUERY = Dialect(SNS, False)
 NO_SUCH_QUEUE = "The specified queue does not exist."
 _WSDL = {NO_SUCH_QUEUE: "The specified queue does not exist for this wsdl version."}
 """Error messages that differ in the query protocol."""
@@ -161,7 +164,8 @@ def dialect(parameters: dict[str, str]) -> Dialect:
 
     A request without a version, such as an `UnsubscribeURL`, is for SNS if only SNS has its action.
     """
-    version, action = parameters.get("Version"), parameters.get("Action")
+    version = parameters.get("Version")
+    action = parameters.get("Action")
     is_only_in_sns = action in SNS.shapes and action not in SQS.shapes
     return SNS_QUERY if version == SNS.version or (version is None and is_only_in_sns) else SQS_QUERY
 

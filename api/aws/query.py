@@ -151,7 +151,8 @@ def _value_reader(name: str, kind: Any, form: Flat | Entries | None) -> _Read:
         return lambda node: [item(each) for each in _elements(node, members)]
     if origin is dict:
         key_name, value_name = (form.key, form.value) if form is not None else ("key", "value")
-        value, entry_fields = _value_reader(name, get_args(kind)[1], None), frozenset((key_name, value_name))
+        value = _value_reader(name, get_args(kind)[1], None)
+        entry_fields = frozenset((key_name, value_name))
         return lambda node: {
             each.get(key_name, {}).get(_VALUE, ""): value(each.get(value_name, {})) or _empty_value(kind)
             for each in _elements(node, entry_fields)

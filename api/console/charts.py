@@ -87,8 +87,10 @@ async def read_charts(visit: Visit, path: str, *, is_dead_letter_queue: bool = F
 
 async def draw(response: FlowOut, span: str, now_s: int) -> Charts:
     """Draw the samples of a flow response."""
-    samples, span_s = response["samples"], flow.SPANS[span]
-    in_per_s, out_per_s = response["in_per_s"], response["out_per_s"]
+    samples = response["samples"]
+    span_s = flow.SPANS[span]
+    in_per_s = response["in_per_s"]
+    out_per_s = response["out_per_s"]
     rates = None if in_per_s is None or out_per_s is None else Rates(in_per_s, out_per_s)
     if not samples:
         empty_reason = (

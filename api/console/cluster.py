@@ -45,7 +45,8 @@ async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
     resources, backups = await asyncio.gather(_read_resources(client), _read_backups(client))
-    cluster, found = client.status(), client.problems()
+    cluster = client.status()
+    found = client.problems()
     found = [*found, *backup_problems(backups or BackupStatus(), int(1000 * time.time()), found)]
     return await visit.render(
         "cluster.html",

@@ -32,7 +32,8 @@ async def show(visit: Visit) -> web.Response:
             except Problem as problem:
                 if problem.status not in (403, 404):  # 404 means that the queue was just deleted
                     raise
-        groups, is_complete = found["groups"], found["complete"]
+        groups = found["groups"]
+        is_complete = found["complete"]
         is_partial = len(groups) > GROUPS_MAX or not is_complete
         rows.append(
             {

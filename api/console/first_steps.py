@@ -12,7 +12,8 @@ from trimaran.api.responses import QueueOut
 
 async def show(visit: Visit) -> web.Response:
     """Show the steps, using a queue name that the visitor's key covers."""
-    request, patterns = visit.request, ("*",) if visit.key is None else visit.key.queues
+    request = visit.request
+    patterns = ("*",) if visit.key is None else visit.key.queues
     name = next((each.replace("*", "hello") for each in patterns if "*" in each), "hello")
     try:
         queue = await visit.get(path_of(name), returns=QueueOut)

@@ -26,7 +26,8 @@ ROLES = {
 
 async def show(visit: Visit) -> web.Response:
     """List all keys, or those whose id or note contains the search text or whose patterns match it as a queue name."""
-    found, text = await visit.get_from_leader("/v1/keys", returns=KeysOut), visit.request.query.get("for", "").strip()
+    found = await visit.get_from_leader("/v1/keys", returns=KeysOut)
+    text = visit.request.query.get("for", "").strip()
     if found is None:
         return await visit.render("keys.html", keys=None)
     keys = sorted((key for key in found["keys"] if _matches(key, text)), key=lambda key: key["created"], reverse=True)
@@ -54,7 +55,8 @@ async def post(visit: Visit) -> web.Response:
     if form.get("do") == "revoke":
         await visit.call("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
         return visit.redirect("/console/access", "revoked")
-    roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
+    roles = [role for role in ROLES if form.get(role)]
+    queues = form.get("queues", "").replace(",", " ").split()
     created = await visit.call(
         "POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")}, returns=CreatedKeyOut
     )

@@ -57,7 +57,8 @@ ARRIVAL_EVENTS = frozenset({"came", "redriven", "undone"})
 """The events with which a message arrives from another queue, where its earlier history is."""
 HISTORIES_MAX = 8
 """The maximum number of queues through which a history is traced back."""
-_GOOD, _BAD = frozenset({"acked"}), frozenset({"nacked", "lease_ended", "dead", "came", "expired", "dropped"})
+_GOOD = frozenset({"acked"})
+_BAD = frozenset({"nacked", "lease_ended", "dead", "came", "expired", "dropped"})
 _REASONS = {
     "leased": "It is leased by {detail} until {until}",
     "dead": "It was dead-lettered: {detail}",
@@ -77,10 +78,13 @@ _REASONS = {
 
 async def show(visit: Visit) -> web.Response:
     """Show the message, or its final state if it has left the queue."""
-    queue, message_id = visit.path_params["queue"], visit.path_params["message_id"]
+    queue = visit.path_params["queue"]
+    message_id = visit.path_params["message_id"]
     path = path_of(queue, "messages", message_id)
     history = await visit.get(f"{path}/history", returns=HistoryOut)
-    message, why, fate = None, [], history.get("fate")
+    message = None
+    why = []
+    fate = history.get("fate")
     if history["here"]:
         try:
             message = await visit.get(path, returns=ListedOut)
@@ -199,7 +203,8 @@ def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None
     ]
     for here, history in histories:
         for event in history["events"]:
-            what, is_last = event["event"], history is histories[-1][1]
+            what = event["event"]
+            is_last = history is histories[-1][1]
             if what == "moved" and not is_last:
                 continue  # the arrival event in the next queue describes the same move
             names = {
@@ -257,8 +262,11 @@ def _properties(message: ListedOut, queue: str) -> list[tuple[str, object]]:
 
 async def post(visit: Visit) -> web.Response:
     """Perform the action of the button that was pressed."""
-    queue, message_id, form = visit.path_params["queue"], visit.path_params["message_id"], visit.form
-    path, here = path_of(queue, "messages", message_id), visit.request.path
+    queue = visit.path_params["queue"]
+    message_id = visit.path_params["message_id"]
+    form = visit.form
+    path = path_of(queue, "messages", message_id)
+    here = visit.request.path
     match form.get("do"):
         case "now":
             await visit.call("PATCH", path, {"delay_ms": 0})

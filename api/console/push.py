@@ -46,7 +46,9 @@ async def post(visit: Visit) -> web.Response:
 
 
 async def _perform(visit: Visit) -> web.Response:
-    path, here, form = path_of(visit.path_params["queue"], "push"), visit.request.path, visit.form
+    path = path_of(visit.path_params["queue"], "push")
+    here = visit.request.path
+    form = visit.form
     match form.get("do"):
         case "save":
             target = await visit.call("PUT", path, _changes(form), returns=PushTargetOut)

@@ -31,7 +31,8 @@ _FILTERS = ("state", "order", "reason_type", "source", "key")
 
 async def show(visit: Visit) -> web.Response:
     """List the queue's messages, or those that contain the search text."""
-    name, params = visit.path_params["queue"], visit.request.query
+    name = visit.path_params["queue"]
+    params = visit.request.query
     summary = await _summary(visit)
     if contains := params.get("contains", "").strip():
         found = await visit.read_local(
@@ -68,7 +69,8 @@ async def _messages(
     visit: Visit, filters: dict[str, str], *, is_dead_letter_queue: bool
 ) -> tuple[Sequence[selection.Message], dict[str, Any]]:
     """Return a page of messages, and the parameters that lead to the next page if there is one."""
-    name, params = visit.path_params["queue"], visit.request.query
+    name = visit.path_params["queue"]
+    params = visit.request.query
     if key := filters.get("key"):
         found = await visit.get(
             path_of(name, "messages"), returns=PageOut, key=key, limit=PAGE, after=params.get("after") or 0
@@ -141,7 +143,8 @@ async def _summary(visit: Visit) -> dict[str, Any]:
     found = problems_of(queues, name, now_ms, stuck)
     if failing := list(target_problems(pushed)):  # this explains the backlog
         found = sort_by_severity([*failing, *(each for each in found if each.code != "queue-waits")])
-    target, is_dead_letter_queue = queues.by_name.get(queue["settings"]["dead_letter_queue"]), name in queues.sources
+    target = queues.by_name.get(queue["settings"]["dead_letter_queue"])
+    is_dead_letter_queue = name in queues.sources
     counts = {state: queue[state] for state in STATES}
     return {
         "queue": queue,

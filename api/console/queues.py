@@ -44,11 +44,16 @@ KINDS: dict[str, tuple[str, Callable[[Queues, QueueInfo], object]]] = {
 
 async def show(visit: Visit) -> web.Response:
     """Show one page of queues. The filter, order and page number are in the URL."""
-    params, queues = visit.request.query, await visible_queues(visit.request)
-    name, only = params.get("name", ""), params.get("only", "")
-    sort, is_descending = params.get("sort", "queue"), params.get("down") == "1"
-    sort, only = sort if sort in SORTS or sort in RATE_SORTS else "queue", only if only in KINDS else ""
-    history, found = visit.request.app[flow.HISTORY], queues.containing(name.strip().lower())
+    params = visit.request.query
+    queues = await visible_queues(visit.request)
+    name = params.get("name", "")
+    only = params.get("only", "")
+    sort = params.get("sort", "queue")
+    is_descending = params.get("down") == "1"
+    sort = sort if sort in SORTS or sort in RATE_SORTS else "queue"
+    only = only if only in KINDS else ""
+    history = visit.request.app[flow.HISTORY]
+    found = queues.containing(name.strip().lower())
     if only:
         is_selected = KINDS[only][1]
         found = [
@@ -115,7 +120,8 @@ async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[st
     sparks = {}
     for series, samples in found.items():
         if top := max(each.ready for each in samples):
-            path, previous_s = "", 0
+            path = ""
+            previous_s = 0
             for each in samples:
                 point = f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (top - each.ready) // top}"
                 # After a gap, a new line starts. Repeating its first point makes an isolated sample visible.

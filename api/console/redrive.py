@@ -39,8 +39,10 @@ def reason_link(visit: Visit, dead: DeadOut) -> dict[str, str]:
 
 async def show(visit: Visit) -> web.Response:
     """Show the reasons, the tasks, and a preview for the selected reason."""
-    queue, params = visit.path_params["queue"], visit.request.query
-    reason, source = params.get("reason"), params.get("from", "")
+    queue = visit.path_params["queue"]
+    params = visit.request.query
+    reason = params.get("reason")
+    source = params.get("from", "")
     found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit))
     tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
     preview, may_move = None, visit.may(Right.MANAGE)  # a refused preview would appear in the audit log
@@ -83,8 +85,11 @@ def _reason(form: dict[str, str]) -> str | None:
 
 async def post(visit: Visit) -> web.Response:
     """Start the previewed redrive, or stop or undo a task."""
-    queue, form = visit.path_params["queue"], visit.form
-    path, here, task = path_of(queue, "redrive"), visit.request.path, form.get("task", "")
+    queue = visit.path_params["queue"]
+    form = visit.form
+    path = path_of(queue, "redrive")
+    here = visit.request.path
+    task = form.get("task", "")
     if form.get("do") == "start":
         rate = form.get("rate", "")
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}

@@ -26,7 +26,8 @@ async def show(visit: Visit) -> web.Response:
     if await find_workflow(visit, queue, workflow_id):  # otherwise it may be a key, such as order:7
         return visit.redirect(f"/console/queues/{quote(queue, safe='')}/workflows/{workflow_id}")
     found = await visit.read_local("/v1/search", returns=SearchOut, text=text) if text else _NOTHING
-    messages, queues = found["messages"], found["queues"]
+    messages = found["messages"]
+    queues = found["queues"]
     others = found["producers"] + found["consumers"]
     if len(messages) == 1 and not (queues or others):
         (one,) = messages

@@ -63,7 +63,8 @@ def _selected(visit: Visit) -> dict[int, str]:
 
 async def confirm(visit: Visit, action: str) -> web.Response:
     """Show the selected messages as they are now, and what `action` will do with each."""
-    queue, rows = visit.path_params["queue"], []
+    queue = visit.path_params["queue"]
+    rows = []
     for message_id in _selected(visit):
         page = await visit.browse(queue, cursor=f"0-{message_id + 1}", limit=1)
         message = next((each for each in page["messages"] if each["message_id"] == message_id), None)
@@ -80,7 +81,8 @@ async def confirm(visit: Visit, action: str) -> web.Response:
 
 async def perform(visit: Visit, action: str) -> web.Response:
     """Perform the confirmed steps, oldest message first, and report each result. A cluster error stops the rest."""
-    queue, results = visit.path_params["queue"], list[ActionResult]()
+    queue = visit.path_params["queue"]
+    results = list[ActionResult]()
     steps = sorted(_selected(visit).items())
     if not {step for _, step in steps} <= ({"delete"} if action == "delete" else {"redrive", "now"}):
         raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
@@ -102,7 +104,8 @@ async def perform(visit: Visit, action: str) -> web.Response:
 
 async def _perform(visit: Visit, queue: str, message_id: int, step: str) -> RetriedOut | None:
     """Perform one step, and return the message's new place if it has moved."""
-    path, part = path_of(queue, "messages", message_id), str(message_id)
+    path = path_of(queue, "messages", message_id)
+    part = str(message_id)
     if step == "redrive":
         return await visit.call("POST", f"{path}/retry", returns=RetriedOut, part=part)
     if step == "now":

@@ -23,7 +23,8 @@ _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 
 async def show(visit: Visit) -> web.Response:
     """Show the form, prefilled from the original message if there is one."""
-    queue, like = visit.path_params["queue"], visit.request.query.get("like", "")
+    queue = visit.path_params["queue"]
+    like = visit.request.query.get("like", "")
     message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
     target = _target(queue, message)
@@ -43,7 +44,8 @@ async def show(visit: Visit) -> web.Response:
 
 async def post(visit: Visit) -> web.Response:
     """Send the message, and delete the original if requested."""
-    queue, form = visit.path_params["queue"], visit.form
+    queue = visit.path_params["queue"]
+    form = visit.form
     original = await _original(visit, queue, form.get("like", ""))
     message: dict[str, Any] = {"body": original["body"], "attributes": read_attributes(form.get("attributes", ""))}
     if "body" in form and _with_lf(form["body"]) != _with_lf(original["body"]):  # browsers send line breaks as CR LF

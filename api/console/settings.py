@@ -81,7 +81,8 @@ def _meanings() -> dict[str, str]:
 
 async def post(visit: Visit) -> web.Response:
     """Review the changes, return to the form, save, purge or delete."""
-    name, do = visit.path_params["queue"], visit.form.get("do")
+    name = visit.path_params["queue"]
+    do = visit.form.get("do")
     if do in ("purge", "delete"):
         return await _destroy(visit, name)
     if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
@@ -129,7 +130,8 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     if (problem := fields.range_problem(settings)) is not None:
         raise problem
     check_settings(queue["queue"], settings)
-    current, new = _texts(queue["settings"]), _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
+    current = _texts(queue["settings"])
+    new = _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
     for each in differences:
         if current[each.name] not in (each.old, each.new):  # it equals the new value if the form was submitted twice

@@ -22,7 +22,9 @@ async def show(visit: Visit) -> web.Response:
 
 async def post(visit: Visit) -> web.Response:
     """Check the key and its secret, and start a session."""
-    to, key_id, secret = _next(visit.form.get("to", "")), visit.form.get("id", ""), visit.form.get("secret", "")
+    to = _next(visit.form.get("to", ""))
+    key_id = visit.form.get("id", "")
+    secret = visit.form.get("secret", "")
     try:
         key = await authentication.sign_in(visit.request, key_id.strip(), secret.strip())
     except Problem as problem:

@@ -21,7 +21,8 @@ async def show_all(visit: Visit) -> web.Response:
 
 async def show(visit: Visit) -> web.Response:
     """Show a topic's subscriptions, and whether each matches the test message."""
-    topic, params = visit.path_params["topic"], visit.request.query
+    topic = visit.path_params["topic"]
+    params = visit.request.query
     path = f"/v1/topics/{quote(topic, safe='')}"
     subscriptions = (await visit.get(f"{path}/subscriptions", returns=SubscriptionsOut, limit=SHOWN_MAX))[
         "subscriptions"

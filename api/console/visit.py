@@ -194,7 +194,8 @@ class Visit:
         headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **extra_headers})
         headers["Host"] = self.request.headers.get("Host", "")
         target = f"{path}?{urlencode(params)}" if params else path
-        request, app = _api_request(self.request, method, target, headers, body), self.request.app
+        request = _api_request(self.request, method, target, headers, body)
+        app = self.request.app
         match = await app.router.resolve(request)
         match.add_app(app)
         request._match_info = match

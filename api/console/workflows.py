@@ -24,7 +24,8 @@ async def show_list(visit: Visit) -> web.Response:
     """List the workflows that belong to the queue, newest first."""
     if visit.level < WORKFLOWS_LEVEL:
         return await _explain_level(visit)
-    name, params = visit.path_params["queue"], visit.request.query
+    name = visit.path_params["queue"]
+    params = visit.request.query
     filters = {each: params[each] for each in ("status", "start") if params.get(each)}
     return await visit.render(
         "queue_workflows.html",
@@ -40,7 +41,9 @@ async def show(visit: Visit) -> web.Response:
     if visit.level < WORKFLOWS_LEVEL:
         return await _explain_level(visit)
     workflow = await visit.get(_api_path(visit), returns=WorkflowOut)
-    steps, failures, is_open = workflow["steps"], workflow["failures"], workflow["ended"] is None
+    steps = workflow["steps"]
+    failures = workflow["failures"]
+    is_open = workflow["ended"] is None
     dead = [each for each in failures if not (each["removed"] or each["tolerated"])]
     retryable = [each for each in dead if is_open and "message_id" in each]
     has_steps_left = steps["total"] > steps["succeeded"] + steps["failed"] + steps["cancelled"]

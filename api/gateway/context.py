@@ -47,7 +47,8 @@ class GatewayContext:
         state = await self._fetch()
         if state is not None:
             sequences_ms = state.sequences_ms if isinstance(state, AwsStateWithSequences) else None
-            self._ids, self._ids_expire_s = MessageIds(state.upgraded_ms, sequences_ms), math.inf
+            self._ids = MessageIds(state.upgraded_ms, sequences_ms)
+            self._ids_expire_s = math.inf
             self._awaits_sequences = sequences_ms is None
         else:
             self._ids_expire_s = max(self._ids_expire_s, now_s + RECHECK_S)

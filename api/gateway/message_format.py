@@ -72,7 +72,8 @@ class MessageIn(OptionsIn):
         if self.body_json is not UNSET:
             if self.body is not UNSET or self.body_base64 is not UNSET:
                 raise ValueError("give only one of body, body_base64 and body_json")
-            self.body, self.body_json = str(self.body_json, "utf-8"), UNSET
+            self.body = str(self.body_json, "utf-8")
+            self.body_json = UNSET
 
     def members(self) -> int:
         """Count the body, the options, the attributes and their types."""
@@ -226,7 +227,8 @@ def _check_attributes(attributes: Mapping[str, Any], field: str) -> None:
 
 def decode_message(stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
     """Return a stored message's body and attributes as response fields. `raw`: the response format supports bytes."""
-    data, body_bytes = stored.data, stored.body_bytes
+    data = stored.data
+    body_bytes = stored.body_bytes
     if body_bytes == len(data):  # the common case: a text body without properties
         return {"body": str(data, "utf-8"), "attributes": {}}
     kept = data[body_bytes:].tobytes()
@@ -262,7 +264,9 @@ async def unquote_json(messages: list[dict[str, Any]]) -> None:
 
 async def _nests_too_deeply(data: bytes) -> bool:
     """Check the depth of a JSON text piece by piece, yielding to the event loop in between."""
-    data, depth, quotes = without_escapes(data), 0, 0
+    data = without_escapes(data)
+    depth = 0
+    quotes = 0
     for start in range(0, len(data), _PIECE_BYTES):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()

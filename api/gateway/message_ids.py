@@ -20,7 +20,8 @@ from trimaran.storage.settings import MINUTE_MS
 SWITCH_DELAY_MS = 5 * MINUTE_MS
 """Time for all gateways to learn of the upgrade, and for requests that began before that to finish."""
 
-_TOPIC_BASE, _QUEUE_BASE = 10 * 10**18, 18 * 10**18
+_TOPIC_BASE = 10 * 10**18
+_QUEUE_BASE = 18 * 10**18
 _VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 """Maps a hexadecimal digit to one that has the variant bits of a UUID."""
 
@@ -29,7 +30,8 @@ class MessageIds:
     """Derives message ids and sequence numbers. The times are those of `AwsState`, or None below their levels."""
 
     def __init__(self, upgraded_ms: int | None, sequences_ms: int | None = None) -> None:
-        self._switch_ms, self._sequence_switch_ms = _switch_ms(upgraded_ms), _switch_ms(sequences_ms)
+        self._switch_ms = _switch_ms(upgraded_ms)
+        self._sequence_switch_ms = _switch_ms(sequences_ms)
 
     def queue_sequence(self, message_id: int, sent_ms: int) -> str:
         """Return a message's sequence number in a FIFO queue."""

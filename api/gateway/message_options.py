@@ -159,7 +159,8 @@ def options_out(about: MessageMetadata | None, position: int = 0) -> dict[str, A
     if about.schedule:
         out |= {"schedule": about.schedule, "occurrence": timestamp(about.occurrence_ms)}
     if about.topic:
-        out["topic"], out["topic_message_id"] = about.topic, about.publish_id + position
+        out["topic"] = about.topic
+        out["topic_message_id"] = about.publish_id + position
     if about.dead is not None:
         dead = about.dead
         out["dead"] = {

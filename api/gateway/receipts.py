@@ -51,7 +51,8 @@ def read_receipt(text: str) -> tuple[int, int] | None:
     """Parse a receipt into message id and token. Returns None if it is malformed."""
     if not _RECEIPT.fullmatch(text):
         return None
-    message_id, token = int(text[17:], 16), int(text[1:17], 16)
+    message_id = int(text[17:], 16)
+    token = int(text[1:17], 16)
     return (message_id, token) if 0 < token < ID_END and message_id < ID_END else None
 
 
@@ -109,12 +110,15 @@ def _single_claim(receipts: Sequence[str]) -> Claim | None:
 
 def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:
     claims: list[Claim] = []
-    first, run_token, end = 0, 0, 0
+    first = 0
+    run_token = 0
+    end = 0
     for message_id, token in pairs:
         if message_id != end or token != run_token:
             if run_token:
                 claims.append(Claim(run_token, first, end - first))
-            first, run_token = message_id, token
+            first = message_id
+            run_token = token
         end = message_id + 1
     claims.append(Claim(run_token, first, end - first))
     return claims

@@ -57,8 +57,12 @@ class Submitter:
     __slots__ = ("_app", "_errors", "_grant", "_keys", "_timeout_ms", "client")
 
     def __init__(self, app: web.Application, grant: Grant, errors: AccessErrors) -> None:
-        self._app, self._grant, self._errors = app, grant, errors
-        self.client, self._keys, self._timeout_ms = app[CLIENT], app[KEYS], app[SETTINGS].request_timeout_ms
+        self._app = app
+        self._grant = grant
+        self._errors = errors
+        self.client = app[CLIENT]
+        self._keys = app[KEYS]
+        self._timeout_ms = app[SETTINGS].request_timeout_ms
 
     def already_counted(self) -> Submitter:
         """Return a submitter for further operations of a request that has been counted for rate quotas."""
@@ -114,7 +118,9 @@ class Submitter:
         key: IdempotencyKey | None,
         as_error: Callable[[Refused], Exception] | None,
     ) -> Reply[Any]:
-        grant, client, operation = self._grant, self.client, plain
+        grant = self._grant
+        client = self.client
+        operation = plain
         if key is not None:
             # The request for the first access key may be retried using that very key.
             owner = "" if type(plain) is CreateAccessKey else grant.owner

@@ -10,7 +10,8 @@ from msgspec import UNSET
 
 from trimaran.api.gateway.message_format import ATTRIBUTES_MAX, MessageIn, PackedMessageIn
 
-TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
+TRACEPARENT = "traceparent"
+TRACESTATE = "tracestate"
 TRACEPARENT_FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}", re.ASCII)
 TRACESTATE_FORM = re.compile(r"[ -~]{1,512}", re.ASCII)
 """512 characters is the length that every implementation must propagate:

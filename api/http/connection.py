@@ -125,7 +125,8 @@ class Connection(RequestHandler):
             stream.write(_raw(problem))
             stream.close()
             return
-        self._address, self.reservation = address, Reservation(self._server.budget, address)
+        self._address = address
+        self.reservation = Reservation(self._server.budget, address)
         super().connection_made(transport)
         self._encrypted = transport.get_extra_info("sslcontext") is not None
         if self._encrypted:  # by default, TLS would buffer another 512 KiB before it reports a slow client
@@ -161,7 +162,8 @@ class Connection(RequestHandler):
             and not self._waiter.done()
             and (self._head_timer is None or not self._unchecked_bytes)
         )
-        self._last_data, self._is_parser_idle = data if is_idle or self._is_parser_idle else b"", False
+        self._last_data = data if is_idle or self._is_parser_idle else b""
+        self._is_parser_idle = False
         heads = self._request_count
         super().data_received(data)
         if self._request_count != heads:
@@ -219,7 +221,8 @@ class Connection(RequestHandler):
 
     def _enter_hot_path(self, shortcut: Shortcut, key: str, body: bytes) -> None:
         _cancel(self._head_timer)
-        self._head_timer, self._request_in_progress = None, True
+        self._head_timer = None
+        self._request_in_progress = True
         if shortcut.account:
             self.reservation.transfer_to(shortcut.account)
         if key or shortcut.batching is None:
@@ -230,11 +233,13 @@ class Connection(RequestHandler):
 
     def start_alone(self, shortcut: Shortcut, key: str, body: bytes, started_s: float) -> None:
         """Serve a hot-path request in a task of its own."""
-        self._batch, self._hot_task = None, self._loop.create_task(self.serve_alone(shortcut, key, body, started_s))
+        self._batch = None
+        self._hot_task = self._loop.create_task(self.serve_alone(shortcut, key, body, started_s))
 
     async def serve_alone(self, shortcut: Shortcut, key: str, body: bytes, started_s: float) -> None:
         """Serve a hot-path request, and count it as `api.http.meter.measure` counts all other requests."""
-        self._batch, status = None, ABANDONED
+        self._batch = None
+        status = ABANDONED
         result: bytes | ChunkedJson | web.Response
         try:
             if time_slice.is_used_up():
@@ -301,7 +306,8 @@ class Connection(RequestHandler):
 
     def _leave_hot_path(self) -> None:
         """Do aiohttp's bookkeeping for a finished request, and process the data that has arrived meanwhile."""
-        self._hot_task, self._request_in_progress = None, False
+        self._hot_task = None
+        self._request_in_progress = False
         if self._handler_waiter is not None and not self._handler_waiter.done():
             self._handler_waiter.set_result(None)
         if self.transport is None or self.transport.is_closing():
@@ -392,7 +398,8 @@ class Connection(RequestHandler):
             resp.force_close()
         elif self._has_large_buffers and self._server.large_tls_buffers > LARGE_TLS_BUFFERS_MAX:
             resp.force_close()
-            self._has_large_buffers, self._server.large_tls_buffers = False, self._server.large_tls_buffers - 1
+            self._has_large_buffers = False
+            self._server.large_tls_buffers = self._server.large_tls_buffers - 1
         self._is_responding = True
         result = await super().finish_response(request, resp, start_time)
         self._is_responding = False
@@ -416,7 +423,8 @@ class Connection(RequestHandler):
             return
         _cancel(self._head_timer)
         self.keep_alive(False)
-        self._successor, self._force_close = successor, True
+        self._successor = successor
+        self._force_close = True
         successor.connection_made(self.transport)
 
     def pause_writing(self) -> None:

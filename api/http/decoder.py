@@ -134,7 +134,8 @@ class DecoderProcess:
                 command = (*python("trimaran.api.http.decoder_process"), str(os.getpid()))
                 pipe = asyncio.subprocess.PIPE
                 self._process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, limit=2**20)
-            stdin, stdout = self._process.stdin, self._process.stdout
+            stdin = self._process.stdin
+            stdout = self._process.stdout
             assert stdin is not None
             assert stdout is not None
             try:

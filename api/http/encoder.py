@@ -63,15 +63,19 @@ async def encode_list(
     name: str, documents: Iterable[dict[str, Any]], extra: Mapping[str, Any] | None = None
 ) -> ChunkedJson:
     """Encode an object that has the list `documents` under `name`, followed by the `extra` members."""
-    chunks, pending, size = list[bytes](), list[bytes](), 0
+    chunks = list[bytes]()
+    pending = list[bytes]()
+    size = 0
     before = b"{" + msgspec.json.encode(name) + b":["
     for document in documents:
         encoded = await encode_document(document)
         pending += (before, encoded)
-        before, size = b",", size + len(encoded)
+        before = b","
+        size = size + len(encoded)
         if size >= CHUNK_SIZE:
             chunks.append(b"".join(pending))
-            pending, size = [], 0
+            pending = []
+            size = 0
             await asyncio.sleep(0)
     if before != b",":  # the list is empty
         pending.append(before)

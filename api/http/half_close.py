@@ -30,7 +30,8 @@ class HalfClosedTransport:
     """
 
     def __init__(self, transport: asyncio.Transport, stop_waiting: Callable[[], None]) -> None:
-        self._transport, self._stop_waiting = transport, stop_waiting
+        self._transport = transport
+        self._stop_waiting = stop_waiting
         self._loop = asyncio.get_running_loop()
         self._deadline_s = self._loop.time() + GRACE_S
         self._sent_ahead = len(_PROBE)

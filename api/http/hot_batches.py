@@ -51,9 +51,12 @@ class Batch:
     __slots__ = ("_bodies", "_meter", "_open", "_shortcut", "_size", "_started_s", "task")
 
     def __init__(self, shortcut: Shortcut, meter: Meter, open_batches: dict[Shortcut, Batch]) -> None:
-        self._shortcut, self._meter, self._open = shortcut, meter, open_batches
+        self._shortcut = shortcut
+        self._meter = meter
+        self._open = open_batches
         self._bodies: dict[Client, bytes] = {}
-        self._size, self._started_s = 0, time.monotonic()
+        self._size = 0
+        self._started_s = time.monotonic()
         self.task = asyncio.get_running_loop().create_task(self._run())
 
     def add(self, client: Client, body: bytes) -> None:
@@ -94,7 +97,9 @@ class Batch:
             self._fail(to_problem(error, shortcut.message.method))
 
     async def _serve_together(self) -> None:
-        shortcut, batching, items = self._shortcut, self._shortcut.batching, list[Any]()
+        shortcut = self._shortcut
+        batching = self._shortcut.batching
+        items = list[Any]()
         assert batching is not None
         places: dict[Client, slice] = {}
         for client, body in self._bodies.items():

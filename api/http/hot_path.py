@@ -73,7 +73,8 @@ class Shortcuts:
 
     def __init__(self, make: Callable[[web.Request], Shortcut | None], request_bytes_max: int) -> None:
         """`make` returns the shortcut for a request that was served, or None if the request cannot have one."""
-        self._make, self._body_bytes_max = make, min(UNCOUNTED_BYTES, request_bytes_max)
+        self._make = make
+        self._body_bytes_max = min(UNCOUNTED_BYTES, request_bytes_max)
         self._known: OrderedDict[_Head, Shortcut] = OrderedDict()
 
     def find(self, remote: str, data: bytes) -> tuple[Shortcut, str, bytes] | None:

@@ -67,7 +67,8 @@ class Certificate(WatchedCertificates):
         self._context = context
         hosts = {str(name.value) for names in listed for name in names}
         lost = self._lost_hosts | dict.fromkeys(self._hosts, self._wall_s())
-        self._hosts, self._lost_hosts = hosts, {host: at_s for host, at_s in lost.items() if host not in hosts}
+        self._hosts = hosts
+        self._lost_hosts = {host: at_s for host, at_s in lost.items() if host not in hosts}
         return first.not_valid_after_utc.timestamp()
 
     def warnings(self) -> list[str]:
@@ -111,7 +112,8 @@ class HttpsPort(Listener):
         self, make: Callable[[], asyncio.Protocol], certificate: Certificate, *, handshake_s: float, unread_s: float
     ) -> None:
         super().__init__(HANDSHAKES_MAX)
-        self._make, self._certificate = make, certificate
+        self._make = make
+        self._certificate = certificate
         self._options = {"ssl_handshake_timeout": handshake_s, "ssl_shutdown_timeout": unread_s}
 
     async def _identify(self, accepted: socket.socket, address: str) -> None:

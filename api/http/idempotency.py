@@ -30,7 +30,8 @@ class KeyScope:
     def of_post(cls, path: str) -> KeyScope:
         """Return the scope of a POST to `path` without CloudEvents headers."""
         scope = cls.__new__(cls)
-        scope._target, scope._event = f"POST {path}\n".encode(), b""
+        scope._target = f"POST {path}\n".encode()
+        scope._event = b""
         return scope
 
     def name(self, key: str, owner: str) -> bytes:
@@ -71,7 +72,8 @@ async def read_request_key(request: web.Request) -> RequestKey | None:
     key = idempotency_key(request)
     if key is None:
         return None
-    scope, body = KeyScope(request), await read_bytes(request)
+    scope = KeyScope(request)
+    body = await read_bytes(request)
     if len(body) > INLINE_BYTES:
         return await asyncio.to_thread(scope.request_key, key, body)
     return scope.request_key(key, body)

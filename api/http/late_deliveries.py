@@ -27,7 +27,8 @@ async def replace_if_expired(
 
     `submitted_s` is the wall-clock time at which `operation` was submitted. Raises `ClusterError`.
     """
-    receive, outcome = operation.inner, reply.outcome
+    receive = operation.inner
+    outcome = reply.outcome
     if not (isinstance(receive, Receive) and isinstance(outcome, Received) and outcome.deliveries):
         return reply
     if not submitted_s < outcome.until_ms / 1000 < time.time():

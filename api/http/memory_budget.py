@@ -74,7 +74,8 @@ class Pool:
     """One part of the budget, with the bytes that each account holds in it."""
 
     def __init__(self, limit: int, share_divisor: int = SHARE_DIVISOR) -> None:
-        self.limit, self.share = limit, limit // share_divisor
+        self.limit = limit
+        self.share = limit // share_divisor
         self.held = 0
         self.accounts: dict[str, int] = {}
 
@@ -84,7 +85,8 @@ class Pool:
         With `force` it always succeeds. An account that holds nothing else may exceed its share, so that a single
         request is never too large.
         """
-        held, own = self.held - before, self.accounts.get(account, 0) - before
+        held = self.held - before
+        own = self.accounts.get(account, 0) - before
         is_too_much = (held and held + after > self.limit) or (own and own + after > self.share)
         if after > before and is_too_much and not force:
             return False
@@ -101,7 +103,8 @@ class MemoryBudget:
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self.small, self.unread = Pool(bytes_max // SMALL_DIVISOR), Pool(bytes_max // UNREAD_DIVISOR, 2)
+        self.small = Pool(bytes_max // SMALL_DIVISOR)
+        self.unread = Pool(bytes_max // UNREAD_DIVISOR, 2)
         self.large = Pool(bytes_max - self.small.limit - self.unread.limit)
 
     @property
@@ -116,7 +119,10 @@ class Reservation:
     __slots__ = ("_budget", "_pool", "account", "address", "size")
 
     def __init__(self, budget: MemoryBudget, address: str) -> None:
-        self._budget, self._pool, self.address, self.account = budget, budget.small, address, address
+        self._budget = budget
+        self._pool = budget.small
+        self.address = address
+        self.account = address
         self.size = 0
 
     def resize(self, size: int, *, force: bool = False) -> bool:
@@ -129,7 +135,8 @@ class Reservation:
         else:
             found = pool.swap(self.account, 0, size, force=force) and self._pool.swap(self.account, self.size, 0)
         if found:
-            self._pool, self.size = pool, size
+            self._pool = pool
+            self.size = size
         return found
 
     def sibling(self) -> Reservation:

@@ -37,7 +37,8 @@ class Meter:
         """Count finished requests. `route` is their method and route pattern."""
         statuses = self._requests.get(route)
         if statuses is None:
-            statuses, self._durations[route] = self._requests.setdefault(route, {}), Histogram()
+            statuses = self._requests.setdefault(route, {})
+            self._durations[route] = Histogram()
         statuses[status] = statuses.get(status, 0) + count
         self._durations[route].observe(seconds, count)
 
@@ -69,7 +70,9 @@ async def measure(
     request: web.Request, handler: Callable[[web.Request], Awaitable[_R]], name: Callable[[web.Request], str]
 ) -> _R:
     """Run the handler, and count the request whatever its outcome. `name` returns its low-cardinality route label."""
-    meter, started_s, status = request.app[METER], time.monotonic(), ABANDONED
+    meter = request.app[METER]
+    started_s = time.monotonic()
+    status = ABANDONED
     if time_slice.is_used_up():
         await time_slice.wait_for_next()
     try:

@@ -68,7 +68,8 @@ class Problem(Exception):
 
     def __init__(self, status: int, slug: str, title: str, detail: str, **members: Any) -> None:
         super().__init__(detail)
-        self.status, self.slug = status, slug
+        self.status = status
+        self.slug = slug
         self.headers: dict[str, str] = {}
         self.document = {"type": _TYPE + slug, "title": title, "status": status, "detail": detail, **members}
         if slug in LEGACY_PROBLEM_TYPES:
@@ -78,7 +79,8 @@ class Problem(Exception):
     def of(cls, document: dict[str, Any]) -> Problem:
         """Recreate a problem from its document."""
         members = dict(document)
-        status, slug = members.pop("status"), members.pop("type").removeprefix(_TYPE)
+        status = members.pop("status")
+        slug = members.pop("type").removeprefix(_TYPE)
         return cls(status, slug, members.pop("title"), members.pop("detail"), **members)
 
     def response(self) -> web.Response:
@@ -134,7 +136,8 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
     """Convert a refusal of the state machine to a problem. `place` is the JSON path of the offending message."""
     status, title, remedy = REFUSALS[refusal.code]
     members: dict[str, Any] = {"remedy": remedy}
-    detail, where = title + ".", place.format(position=refusal.position)
+    detail = title + "."
+    where = place.format(position=refusal.position)
     if status == 503:
         members["outcome"] = "not_done"
     if refusal.limit:
@@ -216,7 +219,8 @@ def to_problem(error: Exception, method: str) -> Problem:
     if isinstance(error, Problem):
         return error
     if isinstance(error, ClusterError):
-        title, remedy = "The cluster is unavailable", REMEDIES[error.outcome]
+        title = "The cluster is unavailable"
+        remedy = REMEDIES[error.outcome]
         return Problem(503, "cluster-trouble", title, f"{error.detail}.", outcome=error.outcome, remedy=remedy)
     number = secrets.token_hex(8)
     _log.error("a request failed unexpectedly", id=number, method=method, exc_info=error)

@@ -28,7 +28,8 @@ from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 from trimaran.storage.subscription_queues import is_subscription_queue
 
-JSON, MSGPACK = "application/json", "application/msgpack"
+JSON = "application/json"
+MSGPACK = "application/msgpack"
 READ_METHODS = ("GET", "HEAD")
 APPLIED_INDEX, STALENESS_MS = "Trimaran-Applied-Index", "Trimaran-Staleness-Ms"
 """Response headers of a local read: the replica's applied index, and how stale its state may be."""
@@ -169,13 +170,15 @@ async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX)
 
 async def _read_within(request: web.Request, limit: int, timeout: asyncio.Timeout) -> bytes:
     """Read a body that is still arriving, and reserve memory for it. Every `PROGRESS_BYTES` restart `timeout`."""
-    reservation, length = reservation_of(request), request.content_length
+    reservation = reservation_of(request)
+    length = request.content_length
     if length is not None:
         if length > limit:
             raise too_large(limit)
         if not reservation.resize(length):
             raise reservation.refusal()
-    body, timed_bytes = bytearray(), 0
+    body = bytearray()
+    timed_bytes = 0
     while piece := await request.content.readany():
         body += piece
         if len(body) > limit:
@@ -296,7 +299,8 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
 
 def _malformed(error: msgspec.ValidationError, kind: type) -> Problem:
     message, _, where = str(error).partition(" - at ")
-    path, limit = _PATH.search(where), _LIMIT.search(message)
+    path = _PATH.search(where)
+    limit = _LIMIT.search(message)
     remedy = "See /openapi.json for the expected format."
     if where.endswith(".body`") and message.startswith("Expected `str`"):
         remedy = "Give a string as body, or any JSON value as body_json."

@@ -43,8 +43,11 @@ class GuardedServer(web.Server):
         **options: Any,
     ) -> None:
         super().__init__(plain.request_handler, request_factory=plain.request_factory, **options)
-        self.shortcuts, self.batches = shortcuts, Batches(meter)
-        self.settings, self.drain, self.meter = settings, drain, meter
+        self.shortcuts = shortcuts
+        self.batches = Batches(meter)
+        self.settings = settings
+        self.drain = drain
+        self.meter = meter
         self.budget = MemoryBudget(settings.in_flight_bytes_max)
         self.clients: set[RequestHandler] = set()
         self.large_tls_buffers = 0
@@ -53,7 +56,8 @@ class GuardedServer(web.Server):
 
     def admit(self, address: str) -> Problem | None:
         """Count a new connection from `address`, or return the problem if it would exceed a limit."""
-        limit, address_limit = self.settings.connections_max, self.settings.connections_per_address_max
+        limit = self.settings.connections_max
+        address_limit = self.settings.connections_per_address_max
         if len(self.clients) >= limit:
             problem = _too_many(503, f"This node serves {limit} connections at a time.", limit, "Use another node.")
         elif self._addresses[address] >= address_limit:
@@ -91,7 +95,10 @@ class GuardedRunner(web.AppRunner):
         self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, shortcuts: Shortcuts
     ) -> None:
         super().__init__(app, access_log=None, shutdown_timeout=settings.request_timeout_ms / 1000)
-        self._settings, self._drain, self._meter, self._shortcuts = settings, drain, meter, shortcuts
+        self._settings = settings
+        self._drain = drain
+        self._meter = meter
+        self._shortcuts = shortcuts
 
     async def _make_server(self) -> web.Server:
         plain = await super()._make_server()

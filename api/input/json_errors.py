@@ -34,7 +34,8 @@ def syntax_error(data: bytes, error: Exception) -> str:
 
 
 def _position(data: bytes, offset: int) -> str:
-    line, start = data.count(b"\n", 0, offset) + 1, data.rfind(b"\n", 0, offset) + 1
+    line = data.count(b"\n", 0, offset) + 1
+    start = data.rfind(b"\n", 0, offset) + 1
     return f"line {line}, column {len(data[start:offset].decode(errors='ignore')) + 1}"
 
 

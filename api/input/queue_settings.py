@@ -22,7 +22,8 @@ def parse_queue_setting(name: str, text: str) -> Any:
 
     Only the form is parsed. The node checks the value, and whether there is such a setting.
     """
-    text, kind = text.strip(), _TYPES.get(name)
+    text = text.strip()
+    kind = _TYPES.get(name)
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):

@@ -8,7 +8,10 @@ from datetime import datetime
 from fractions import Fraction
 from pathlib import Path
 
-KIB, MIB, GIB, TIB = 2**10, 2**20, 2**30, 2**40
+KIB = 2**10
+MIB = 2**20
+GIB = 2**30
+TIB = 2**40
 SECOND_MS = 1000
 
 _NUMBER = r"(?:\d{1,20}(?:_\d{1,20}){0,9}(?:\.\d{0,20})?|\.\d{1,20})(?:[eE][-+]?\d{1,2})?"
@@ -36,7 +39,9 @@ _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("fa
 
 def _quantities(text: str) -> list[tuple[Fraction, str]]:
     """Split text such as `1h 30m` into numbers and units. Returns nothing if it has another form."""
-    found, position, text = [], 0, text.strip()
+    found = []
+    position = 0
+    text = text.strip()
     while match := _QUANTITY.match(text, position):
         found.append((Fraction(match[1]), match[2]))
         position = match.end()
@@ -81,11 +86,13 @@ def format_size(size: int) -> str:
 
 def approximate_size(size: int) -> str:
     """Return a size in the largest binary unit in which it is at least 1, such as 1.5 MiB."""
-    amount, unit = float(size), "B"
+    amount = float(size)
+    unit = "B"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if amount < 1024:
             break
-        amount, unit = amount / 1024, larger
+        amount = amount / 1024
+        unit = larger
     return f"{amount:.0f} {unit}" if unit == "B" or amount >= 10 else f"{amount:.1f} {unit}"
 
 

@@ -46,7 +46,8 @@ def to_json(dashboard: Dashboard) -> dict[str, Any]:
     panels: list[dict[str, Any]] = []
     top = 0
     for row in dashboard.rows:
-        width, height = GRID_WIDTH // len(row), max(HEIGHTS[panel.kind] for panel in row)
+        width = GRID_WIDTH // len(row)
+        height = max(HEIGHTS[panel.kind] for panel in row)
         for column, panel in enumerate(row):
             position = {"x": column * width, "y": top, "w": width, "h": height}
             panels.append({"id": len(panels) + 1, "gridPos": position} | _panel(panel))

@@ -63,7 +63,8 @@ async def get_readiness(request: web.Request) -> web.Response:
     ?for=startup is like that until it has passed once. ?verbose=1 adds the cluster's problems, except those of queues.
     The check needs no access key, so callers on other machines see only the problem codes.
     """
-    status, purpose = request.config_dict[CLIENT].status(), choice(request, "for", *PURPOSES)
+    status = request.config_dict[CLIENT].status()
+    purpose = choice(request, "for", *PURPOSES)
     shard = status.shards[0]
     reasons = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_reasons(request)
     if purpose == "send" and shard.shortage is not None:
@@ -84,7 +85,8 @@ async def get_readiness(request: web.Request) -> web.Response:
         found = sort_by_severity(request.config_dict[CLIENT].problems())
         health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
         shown = status if await _may_see_cluster(request) else _anonymous(status)
-        health.warnings, health.nodes = shown.warnings, shown.nodes
+        health.warnings = shown.warnings
+        health.nodes = shown.nodes
     if not reasons:
         return respond(request, health)
     health.outcome = "not_done"
@@ -96,7 +98,8 @@ async def get_readiness(request: web.Request) -> web.Response:
 def _replica_reasons(request: web.Request, node: str, purpose: str | None) -> list[str]:
     """Return why the node's replicas of data shards fail the check for `purpose`."""
     router = router_of(request)
-    missing, waiting = find_missing_data(router, node), list[str]()
+    missing = find_missing_data(router, node)
+    waiting = list[str]()
     if purpose == "rollout":
         waiting = [each.reason for each in find_unready_replicas(router, node)]
     elif purpose == "startup":
@@ -136,7 +139,8 @@ def _anonymous(status: Status) -> Status:
 
 def _without_names(found: Finding) -> Finding:
     """Remove a problem's description and remedy, which name nodes, addresses and files."""
-    what, remedy = "Details are hidden from callers on other machines", "Use GET /v1/problems with an access key."
+    what = "Details are hidden from callers on other machines"
+    remedy = "Use GET /v1/problems with an access key."
     return Finding(found.code, found.severity, what, remedy, "trimaran doctor", since_ms=found.since_ms)
 
 

@@ -100,7 +100,8 @@ class TracingClient(ShardRouter):
     ) -> Reply[OutcomeT | Refused]:
         """See `ShardRouter.submit`."""
         inner = operation.inner
-        last, destination = _last_operation.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
+        last = _last_operation.get(None)
+        destination = getattr(inner, "topic", "") or getattr(inner, "queue", "")
         if last is None or not destination:
             return await super().submit(operation, block, timeout_ms=timeout_ms)
         last.destination = destination
@@ -112,15 +113,21 @@ class Spans:
     """Records the requests that clients have sampled, and `percent` of the requests that have no trace context."""
 
     def __init__(self, tracer: Tracer, percent: float, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._tracer, self._share, self._monotonic = tracer, percent / 100, monotonic
-        self._allowed, self._counted_s = 0.0, -inf
+        self._tracer = tracer
+        self._share = percent / 100
+        self._monotonic = monotonic
+        self._allowed = 0.0
+        self._counted_s = -inf
         self._dropped = RateLimitedWarning("span rate limit reached; dropping spans")
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Trace a request, whether it succeeds, fails or is cancelled."""
-        began_ns, last, response = time.time_ns(), _LastOperation(), None
-        token, request[TRACER] = _last_operation.set(last), self.trace_frame
+        began_ns = time.time_ns()
+        last = _LastOperation()
+        response = None
+        token = _last_operation.set(last)
+        request[TRACER] = self.trace_frame
         try:
             response = await handler(request)
             return response
@@ -134,7 +141,9 @@ class Spans:
 
     async def trace_frame(self, name: str, traceparent: str, tracestate: str, work: Awaitable[Any]) -> Any:
         """Trace a request on a stream, or a receive for its subscriptions."""
-        began_ns, last, failure = time.time_ns(), _LastOperation(), None
+        began_ns = time.time_ns()
+        last = _LastOperation()
+        failure = None
         token = _last_operation.set(last)
         try:
             return await work
@@ -146,7 +155,8 @@ class Spans:
             raise
         finally:
             _last_operation.reset(token)
-            parent, links = read_parent(traceparent, "", tracestate), []
+            parent = read_parent(traceparent, "", tracestate)
+            links = []
             if self._is_sampled(parent) and self._take_token():
                 attributes = _messaging_attributes(last.destination) if last.destination else {}
                 attributes |= {"error.type": failure[0]} if failure else {}
@@ -174,7 +184,8 @@ class Spans:
         else:
             resource = request.match_info.route.resource
             assert resource is not None, "an authenticated request has a route"
-            name, attributes["http.route"] = f"{request.method} {resource.canonical}", resource.canonical
+            name = f"{request.method} {resource.canonical}"
+            attributes["http.route"] = resource.canonical
         if destination:
             attributes |= _messaging_attributes(destination)
         if response is not None and PROBLEM in response:
@@ -246,6 +257,7 @@ def _context(parent: Parent | None) -> Context:
         return Context()
     members = (member.strip().partition("=") for member in parent.state.split(","))
     entries = {key: value for key, _, value in members if _STATE_MEMBER.fullmatch(f"{key}={value}")}
-    state, flags = trace.TraceState(list(entries.items())[:_STATE_MEMBERS_MAX]), TraceFlags(TraceFlags.SAMPLED)
+    state = trace.TraceState(list(entries.items())[:_STATE_MEMBERS_MAX])
+    flags = TraceFlags(TraceFlags.SAMPLED)
     remote = trace.SpanContext(int(parent.trace_id, 16), int(parent.span_id, 16), True, flags, state)
     return trace.set_span_in_context(trace.NonRecordingSpan(remote), Context())

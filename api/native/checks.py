@@ -52,7 +52,8 @@ class PushCheckOut(msgspec.Struct):
 
 async def check_queue_settings(request: web.Request) -> web.Response:
     """Check a queue's settings without storing them."""
-    name, settings = queue_name(request), await read(request, QueueSettings)
+    name = queue_name(request)
+    settings = await read(request, QueueSettings)
     check_settings(name, settings)
     return await _check(request, PutQueue(name, settings))
 
@@ -90,7 +91,8 @@ async def check_schedule(request: web.Request) -> web.Response:
 async def check_push_target(request: web.Request) -> web.Response:
     """Check a push target without storing it, and compare its credentials with the current ones."""
     await _check(request, GetPushTarget(queue_name(request)))
-    params, endpoint = await read_target(request), await current_endpoint(request)
+    params = await read_target(request)
+    endpoint = await current_endpoint(request)
     current = _credentials(endpoint.url, endpoint.secret, endpoint.headers) if endpoint else {}
     given = _credentials(params.url, params.secret, params.headers or {})
     differences = [name for name in given if name not in current or not compare_digest(given[name], current[name])]
@@ -105,7 +107,8 @@ def _credentials(url: str | UnsetType, secret: str | UnsetType, headers: dict[st
 async def _check(request: web.Request, operation: Operation) -> web.Response:
     """Return 204, or raise the `Problem` with which the operation would be refused before it reaches the rules."""
     submitter_of(request).authorize(operation)
-    router, timeout_ms = router_of(request), request.config_dict[SETTINGS].request_timeout_ms
+    router = router_of(request)
+    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
     if 0 < router.status().level < level_of(operation):
         raise refused(Refused(UPGRADE_NOT_FINISHED, level_of(operation)))
     names = operation.resource_names
@@ -114,7 +117,8 @@ async def _check(request: web.Request, operation: Operation) -> web.Response:
     return web.Response(status=204, headers={"Server": SERVER})
 
 
-_SUBSCRIPTION, _VALID = "/v1/topics/{topic}/subscriptions/{subscription}", {204: None}
+_SUBSCRIPTION = "/v1/topics/{topic}/subscriptions/{subscription}"
+_VALID = {204: None}
 ROUTES = (
     Route("POST", "/v1/queues/{queue}/check", check_queue_settings, Right.MANAGE, QueueSettings, _VALID),
     Route("POST", "/v1/queues/{queue}/push/check", check_push_target, Right.MANAGE, PushTargetIn, {200: PushCheckOut}),

@@ -81,8 +81,10 @@ async def rotate_push_secret(request: web.Request) -> web.Response:
     def edit(target: PushTarget | None) -> tuple[Endpoint, PushSettings]:
         if target is None:
             raise refused(Refused(PUSH_TARGET_NOT_FOUND))
-        old, now_ms = _readable(request, target), time.time_ns() // 1_000_000
-        secret, end_ms = params.secret or new_secret(), now_ms + params.overlap_ms
+        old = _readable(request, target)
+        now_ms = time.time_ns() // 1_000_000
+        secret = params.secret or new_secret()
+        end_ms = now_ms + params.overlap_ms
         earlier = [(each, min(until_ms, end_ms)) for each, until_ms in (*old.old_secrets, (old.secret, end_ms))]
         valid = [(each, until_ms) for each, until_ms in earlier if until_ms > now_ms and each != secret]
         if len(valid) > OLD_SECRETS_MAX:
@@ -128,11 +130,13 @@ async def test_push_target(request: web.Request) -> web.Response:
     await _check_url(request, endpoint.url)
     delivery = Delivery(0, 1, 1, time.time_ns() // 1_000_000)
     message = Message(delivery, 0, StoredMessage(memoryview(body), len(body)), str(uuid.uuid4()))
-    began_s, timeout_s = time.monotonic(), min(target.settings.timeout_ms, TRIAL_TIMEOUT_MS_MAX) / 1000
+    began_s = time.monotonic()
+    timeout_s = min(target.settings.timeout_ms, TRIAL_TIMEOUT_MS_MAX) / 1000
     result = await request.config_dict[SENDER].post(
         Destination(endpoint), *webhook_payload(target, endpoint, message), timeout_s
     )
-    duration_ms, is_delivered = round(1000 * (time.monotonic() - began_s)), result.kind is Kind.DELIVERED
+    duration_ms = round(1000 * (time.monotonic() - began_s))
+    is_delivered = result.kind is Kind.DELIVERED
     return respond(
         request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, router_of(request).node)
     )
@@ -239,7 +243,8 @@ async def _change(
     raise refused(Refused(PUSH_TARGET_CHANGED))
 
 
-_PATH, _ONE = "/v1/queues/{queue}/push", {200: PushTargetOut}
+_PATH = "/v1/queues/{queue}/push"
+_ONE = {200: PushTargetOut}
 ROUTES = (
     Route("GET", "/v1/push-targets", list_push_targets, Right.MANAGE, None, {200: PushTargetsOut}, PAGE),
     Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY]),

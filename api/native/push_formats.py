@@ -100,7 +100,9 @@ class PushTargetsOut(msgspec.Struct):
 
 def target_out(target: PushTarget, endpoint: Endpoint | None, *, with_secret: bool = False) -> PushTargetOut:
     """Return a target as a response object."""
-    settings, health, now_ms = target.settings, target.health, time.time_ns() // 1_000_000
+    settings = target.settings
+    health = target.health
+    now_ms = time.time_ns() // 1_000_000
     overlap_end_ms = max((until_ms for _, until_ms in endpoint.old_secrets), default=0) if endpoint else 0
     return PushTargetOut(
         queue=target.queue,

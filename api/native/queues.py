@@ -134,7 +134,8 @@ CHANGE_TRIES_MAX = 10
 
 async def put_queue(request: web.Request) -> web.Response:
     """Create a queue, or replace its settings. With `If-None-Match: *`, only create it. A paused queue stays paused."""
-    name, settings = queue_name(request), await read(request, QueueSettings)
+    name = queue_name(request)
+    settings = await read(request, QueueSettings)
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
     is_empty = not await read_bytes(request)  # such as a failed export, which must not reset the queue
@@ -153,7 +154,8 @@ async def put_queue(request: web.Request) -> web.Response:
 
 async def change_queue(request: web.Request) -> web.Response:
     """Change some settings of a queue. Concurrent changes to other settings are kept."""
-    name, change = queue_name(request), await read(request, SettingsChange)
+    name = queue_name(request)
+    change = await read(request, SettingsChange)
     given = _given(change)
     expected = _given(given.pop("instead_of", SomeSettings()))
     return respond(request, await _change_settings(request, name, given, expected))
@@ -209,7 +211,8 @@ def check_settings(name: str, settings: QueueSettings) -> None:
 
 
 def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
-    out, warnings = QueuePutOut(name, _settings(settings), outcome.changed), []
+    out = QueuePutOut(name, _settings(settings), outcome.changed)
+    warnings = []
     if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"

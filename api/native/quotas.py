@@ -72,7 +72,8 @@ async def list_quotas(request: web.Request) -> web.Response:
 
 async def read_quota(request: web.Request) -> PutQuota:
     """Validate a request that sets a quota. Raises `Problem`."""
-    pattern, params = _pattern(request), await read(request, QuotaIn)
+    pattern = _pattern(request)
+    params = await read(request, QuotaIn)
     limits = msgspec.structs.asdict(params)
     if not any(limits.values()):
         raise invalid("$", "a quota needs at least one limit", f"Give one of {', '.join(limits)}, or delete the quota.")

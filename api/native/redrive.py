@@ -258,7 +258,8 @@ async def start_redrive(request: web.Request) -> web.Response:
     params = await read_either(request, RedriveIn, RedriveIn)
     if params.to is not None and not QUEUE_NAME.fullmatch(params.to):
         raise invalid("$.to", "not a valid queue name", "Name a queue, or omit it to use each message's source.", 80)
-    wanted, rate = _filter(request, params.filter), _checked_rate(params.rate)
+    wanted = _filter(request, params.filter)
+    rate = _checked_rate(params.rate)
     if params.dry_run:
         request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
         if params.last_id is not None:
@@ -281,9 +282,11 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
     destinations: Counter[str] = Counter()
     for _ in range(SCANS_MAX):
         found = (await submit(request, wanted)).outcome
-        looked, held = looked + found.looked, held + found.held
+        looked = looked + found.looked
+        held = held + found.held
         destinations.update(found.destinations)
-        after, complete = found.upto, found.complete
+        after = found.upto
+        complete = found.complete
         if complete:
             break
         wanted = msgspec.structs.replace(wanted, after=after)
@@ -330,7 +333,8 @@ async def cancel_redrive(request: web.Request) -> web.Response:
 
 async def undo_redrive(request: web.Request) -> web.Response:
     """Start a task that moves redriven messages back, unless they have been received since."""
-    queue, number = queue_name(request), _task_number(request)
+    queue = queue_name(request)
+    number = _task_number(request)
     rate = _checked_rate((await read_either(request, UndoIn, UndoIn)).rate)
     task = (await submit(request, StartRedrive(queue, rate=rate, undo=number), as_problem=_problem)).outcome
     return respond(request, _task(task), 201)
@@ -340,7 +344,9 @@ async def group_dead_letters(request: web.Request) -> web.Response:
     """Count a queue's dead letters by reason or by its type, most frequent first."""
     is_by_type = choice(request, "group_by", "reason", "reason_type") == "reason_type"
     examples: dict[tuple[str, str], str] = {}
-    queue, after, complete = queue_name(request), integer(request, "after", 0, 0, MESSAGE_ID_MAX), False
+    queue = queue_name(request)
+    after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
+    complete = False
     groups: dict[tuple[str, str], DeadLetterGroup] = {}
     headers: dict[str, str] = {}
     for _ in range(SCANS_MAX):
@@ -351,7 +357,8 @@ async def group_dead_letters(request: web.Request) -> web.Response:
             if is_by_type and (known is None or group.last_id > known.last_id):
                 examples[key] = group.reason
             groups[key] = msgspec.structs.replace(group, reason=key[0]) if known is None else joined(known, group)
-        after, complete = found.upto, found.complete
+        after = found.upto
+        complete = found.complete
         if complete or len(groups) >= GROUPS_MAX:
             break
     by_count = sorted(groups.values(), key=lambda group: (-group.count, group.first_id))

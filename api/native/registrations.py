@@ -101,13 +101,15 @@ def _registrations(found: RegistrationList, kind: Kind) -> list[RegistrationOut]
 
 def _named(handler: Handler, name: str, summary: str) -> Handler:
     """Give a generated handler a name and a docstring, which OpenAPI uses as the operation's id and summary."""
-    handler.__name__, handler.__doc__ = name, summary
+    handler.__name__ = name
+    handler.__doc__ = summary
     return handler
 
 
 def _put(kind: Kind) -> Handler:
     async def put(request: web.Request) -> web.Response:
-        registration_id, params = _id(request, kind), await read(request, RegistrationIn)
+        registration_id = _id(request, kind)
+        params = await read(request, RegistrationIn)
         for field in ("name", "type"):
             check_text(getattr(params, field), REGISTRATION_TEXT_BYTES_MAX, f"$.{field}", empty=True)
         outcome = (

@@ -224,7 +224,8 @@ def _check_target(params: _Plan) -> None:
 
 def _message(params: ScheduleIn | PackedScheduleIn) -> tuple[bytes, bytes, Options]:
     """Return the body, properties and options of the schedule's message. Raises `Problem`."""
-    message, field = params.message, "$.message"
+    message = params.message
+    field = "$.message"
     if message is UNSET:
         raise invalid(field, "a schedule needs a message", "Give it a body.")
     if message.at is not UNSET:
@@ -288,7 +289,8 @@ def _times(schedule: Schedule, count: int) -> list[str]:
 
 def _message_of(plan: Plan, *, raw: bool) -> dict[str, Any]:
     """Return the schedule's message in the form that a PUT accepts."""
-    options, plain = plan.options, Options()
+    options = plan.options
+    plain = Options()
     out = decode_message(StoredMessage(memoryview(plan.body + plan.properties), len(plan.body)), raw=raw)
     for name in ("priority", "group", "key", "delay_ms", "ttl_ms", "dedup_id", "producer", "unique"):
         if getattr(options, name) != getattr(plain, name):
@@ -326,7 +328,8 @@ async def get_schedule(request: web.Request) -> web.Response:
 
 async def pause_schedule(request: web.Request) -> web.Response:
     """Pause or resume a schedule, without changing its other settings."""
-    name, params = _name(request), await read(request, PauseIn)
+    name = _name(request)
+    params = await read(request, PauseIn)
     await submit(request, PauseSchedule(name, params.paused))
     return web.Response(status=204, headers={"Server": SERVER})
 

@@ -157,7 +157,8 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
 
 async def read_topic(request: web.Request) -> PutTopic:
     """Validate a request that creates a topic. Raises `Problem`."""
-    topic, params = queue_name(request, "topic"), await read(request, TopicIn)
+    topic = queue_name(request, "topic")
+    params = await read(request, TopicIn)
     labels = dict(params.labels)
     if params.dedup_scope is not UNSET:
         if not params.fifo:
@@ -194,13 +195,15 @@ async def delete_topic(request: web.Request) -> web.Response:
 
 async def read_subscription(request: web.Request) -> PutSubscription:
     """Validate a request that creates or replaces a subscription. Raises `Problem`."""
-    topic, name = queue_name(request, "topic"), queue_name(request, "subscription")
+    topic = queue_name(request, "topic")
+    name = queue_name(request, "subscription")
     params = await read_either(request, SubscriptionIn, SubscriptionIn)
     check_queue(params.queue, "$.queue")
     dead_letter_queue = params.dead_letter_queue
     if dead_letter_queue is not None:
         check_queue(dead_letter_queue, "$.dead_letter_queue")
-    pattern, text = _pattern(params.pattern), ""
+    pattern = _pattern(params.pattern)
+    text = ""
     if params.filter is not UNSET and bytes(params.filter) not in (b"null", b"\xc0"):
         text = read_filter(media_type(request), params.filter, params.filter_on, "$.filter")
     return PutSubscription(

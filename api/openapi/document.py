@@ -31,7 +31,8 @@ from trimaran.storage.subscription_queues import SUBSCRIPTION_QUEUE
 DESCRIPTION = web.AppKey("description", partial[msgspec.Raw])
 """Returns the encoded document. The first call is slow."""
 _NUMBER = {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}
-_QUEUE, _CLIENT_ID = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
+_QUEUE = msgspec.json.schema(QueueName)
+_CLIENT_ID = {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
 _IN_PATH: dict[str, dict[str, Any]] = {
     # Any other path parameter is described as a string.
     "queue": {"type": "string", "pattern": f"^({QUEUE_NAME.pattern}|{SUBSCRIPTION_QUEUE.pattern})$"},

@@ -32,7 +32,8 @@ class Breaker:
         self._failures = FAILURES_MIN if health.state in ("failing", "probing") else 0
         self._suspects: set[object] = set()
         self._outage_began_s = now_s if health.state == "probing" else None
-        self._probe_s, self._interval_s = now_s, PROBE_INTERVAL_S[0]
+        self._probe_s = now_s
+        self._interval_s = PROBE_INTERVAL_S[0]
         self._next_charge_s = now_s
         self.paused_until_s = now_s + min(max(0, health.resume_ms - now_ms), PUSH_PAUSE_MS_MAX) / 1000
 
@@ -80,7 +81,8 @@ class Breaker:
             return False
         if kind in (Kind.DELIVERED, Kind.REJECTED):
             self._suspects.clear()
-            self._outage_began_s, self._interval_s = None, PROBE_INTERVAL_S[0]
+            self._outage_began_s = None
+            self._interval_s = PROBE_INTERVAL_S[0]
             return True
         if self._outage_began_s is not None:
             has_failed_before = is_retry or message_id in self._suspects
@@ -94,7 +96,8 @@ class Breaker:
         # A proxy also responds 502 when one message crashes the application.
         self._suspects.add(message_id if kind is Kind.FAILED or result.status == 502 else object())
         if kind is Kind.BLOCKED or len(self._suspects) >= FAILURES_MIN:
-            self._outage_began_s, self._probe_s = now_s, now_s + self._interval_s
+            self._outage_began_s = now_s
+            self._probe_s = now_s + self._interval_s
         return kind is not Kind.BLOCKED
 
     def _charge_retry(self, now_s: float, outage_s: float) -> bool:

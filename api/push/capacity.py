@@ -33,7 +33,8 @@ class Capacity:
     """Counts the requests and bytes in flight."""
 
     def __init__(self, requests_max: int = REQUESTS_MAX, bytes_max: int = BYTES_MAX) -> None:
-        self._requests_max, self._bytes_max = requests_max, bytes_max
+        self._requests_max = requests_max
+        self._bytes_max = bytes_max
         self.requests = self.bytes = 0
         self._idle: OrderedDict[Share, tuple[int, asyncio.Future[int]]] = OrderedDict()
         self._busy: OrderedDict[Share, tuple[int, asyncio.Future[int]]] = OrderedDict()

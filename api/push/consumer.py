@@ -43,14 +43,18 @@ class Consumer:
     """Delivers a queue's messages until it is stopped."""
 
     def __init__(self, context: GatewayContext, sender: Sender, capacity: Capacity, target: Target) -> None:
-        self._context, self._sender, self._capacity, self._share = context, sender, capacity, Share()
+        self._context = context
+        self._sender = sender
+        self._capacity = capacity
+        self._share = Share()
         self.target = target
         self._tasks = asyncio.TaskGroup()
         self._settler = Settler(context, target.record.queue, self._tasks)
         self._requests: set[asyncio.Task[None]] = set()
         self._in_flight = Counter[str]()
         """By URL, so that the hanging requests to a replaced one do not delay its successor."""
-        self._changed, self._request_ended = asyncio.Event(), asyncio.Event()
+        self._changed = asyncio.Event()
+        self._request_ended = asyncio.Event()
         self._is_stopped = self._is_reporting = False
 
     async def run(self) -> None:
@@ -105,7 +109,8 @@ class Consumer:
 
     async def _wait_for_slots(self, target: Target) -> int:
         while True:
-            now_s, next_s = time.monotonic(), target.breaker.next_request_s
+            now_s = time.monotonic()
+            next_s = target.breaker.next_request_s
             if slots := self._slots(target):
                 self._report_soon()  # a pause may have ended
                 return slots
@@ -120,7 +125,8 @@ class Consumer:
 
     async def _drain(self, target: Target, destination: Destination) -> bool:
         """Take messages while there are more than slots. Return whether there were any."""
-        has_taken, ids = False, await self._context.message_ids()
+        has_taken = False
+        ids = await self._context.message_ids()
         while True:
             wanted = await self._wait_for_slots(target)
             await target.load_signer(destination)
@@ -136,7 +142,9 @@ class Consumer:
 
     async def _take(self, target: Target, destination: Destination, count: int, ids: MessageIds) -> int:
         """Lease up to `count` messages, start their requests, and return their number."""
-        record, start_by_s, is_probe = target.record, time.monotonic() + START_WITHIN_S, target.breaker.is_in_outage
+        record = target.record
+        start_by_s = time.monotonic() + START_WITHIN_S
+        is_probe = target.breaker.is_in_outage
         receive = Receive(
             *(record.queue, count, record.settings.timeout_ms + LEASE_MARGIN_MS, new_token(), 0, NAME),
             bytes_max=RECEIVE_BYTES,
@@ -166,7 +174,8 @@ class Consumer:
     async def _deliver(
         self, target: Target, destination: Destination, token: int, message: Message, start_by_s: float, is_probe: bool
     ) -> None:
-        size, timeout_s = COPIES * len(message.stored.data), target.record.settings.timeout_ms / 1000
+        size = COPIES * len(message.stored.data)
+        timeout_s = target.record.settings.timeout_ms / 1000
         deadline_s = time.monotonic()
         try:
             if destination.endpoint.sns and self._is_withheld(target, token, message):
@@ -174,7 +183,8 @@ class Consumer:
             headers, body = await target.payload(destination, message)
             size += (growth := len(body) - len(message.stored.data))
             self._capacity.add(self._share, 0, growth)
-            now_s, next_s = time.monotonic(), target.breaker.next_request_s
+            now_s = time.monotonic()
+            next_s = target.breaker.next_request_s
             if next_s is None or not next_s <= now_s <= start_by_s:
                 self._settler.nack(token, message.id, 0, "no request was sent", is_attempt=False)
                 return

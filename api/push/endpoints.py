@@ -13,7 +13,8 @@ from trimaran.api.access.sealing import SealError, SealFile
 from trimaran.storage.records.push import PushTarget
 
 URL_CHARACTERS_MAX = 2048
-HEADERS_MAX, HEADERS_BYTES_MAX = 32, 8192
+HEADERS_MAX = 32
+HEADERS_BYTES_MAX = 8192
 
 _HOST = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+", re.ASCII)
 _NUMERIC_HOST = re.compile(r"[0-9.]+|.*:.*")

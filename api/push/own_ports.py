@@ -29,7 +29,8 @@ class OwnPorts:
 
     async def refresh(self) -> None:
         """Follow the changes of the members. A host that does not resolve keeps its previous addresses."""
-        shard_0, members = self._router.shard_0, list[Address]()
+        shard_0 = self._router.shard_0
+        members = list[Address]()
         for member in shard_0.links.members:
             with suppress(AddressError):  # a single node has no address
                 members.append(Address.parse(member.address))

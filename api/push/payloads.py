@@ -57,7 +57,8 @@ def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) ->
     """Return the headers and the body of a signed request."""
     properties = decode_properties(message.stored.properties)
     if target.settings.format == "message":
-        body, content_type = _as_document(target.queue, message), _JSON
+        body = _as_document(target.queue, message)
+        content_type = _JSON
     else:
         body = bytes(message.stored.body)
         content_type = "application/octet-stream" if properties.binary else _type_of_text(body)

@@ -34,7 +34,10 @@ class Pusher:
     """The consumers of one node."""
 
     def __init__(self, context: GatewayContext, sender: Sender, sns: SnsFormat) -> None:
-        self._context, self._router, self._sender, self._sns = context, context.router, sender, sns
+        self._context = context
+        self._router = context.router
+        self._sender = sender
+        self._sns = sns
         self.capacity = Capacity()
         self._consumers: dict[int, dict[str, Consumer]] = {}
         """By shard and queue."""
@@ -61,7 +64,8 @@ class Pusher:
         await asyncio.gather(*self._running, return_exceptions=True)
 
     async def _follow(self, shard: int) -> None:
-        client, steps = self._router.client_of(shard), len(self._router.shard_map.steps)
+        client = self._router.client_of(shard)
+        steps = len(self._router.shard_map.steps)
         report = client.leader_report()
         if report is None or report.level < PUSH_LEVEL:
             return
@@ -83,7 +87,8 @@ class Pusher:
                 self._versions[shard] = version
 
     def _serve(self, shard: int, targets: list[PushTargetInfo]) -> None:
-        consumers, wanted = self._consumers.setdefault(shard, {}), {each.target.queue: each for each in targets}
+        consumers = self._consumers.setdefault(shard, {})
+        wanted = {each.target.queue: each for each in targets}
         for queue in consumers.keys() - wanted.keys():
             consumers.pop(queue).stop()
         for queue, info in wanted.items():

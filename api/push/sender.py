@@ -47,7 +47,8 @@ class Destination:
 
     def __init__(self, endpoint: Endpoint) -> None:
         url = parse_url(endpoint.url)
-        self.endpoint, self.url = endpoint, url.with_user(None)
+        self.endpoint = endpoint
+        self.url = url.with_user(None)
         self.headers = _HEADERS | {name.lower(): text for name, text in endpoint.headers.items()}
         if url.raw_user or url.raw_password:
             credentials = base64.b64encode(f"{url.user or ''}:{url.password or ''}".encode()).decode()
@@ -58,7 +59,8 @@ class Sender:
     """An HTTP client without redirects, cookies, decompression and proxies."""
 
     def __init__(self, allowed: AllowList, own_ports: OwnPorts) -> None:
-        self._allowed, self.own_ports = allowed, own_ports
+        self._allowed = allowed
+        self.own_ports = own_ports
         self._sessions: dict[str, aiohttp.ClientSession] = {}
 
     async def close(self) -> None:

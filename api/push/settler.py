@@ -18,7 +18,9 @@ class Settler:
     """Submits each nack alone, and the acks in batches."""
 
     def __init__(self, context: GatewayContext, queue: str, tasks: asyncio.TaskGroup) -> None:
-        self._context, self._queue, self._tasks = context, queue, tasks
+        self._context = context
+        self._queue = queue
+        self._tasks = tasks
         self._acks: list[tuple[int, int, str]] = []
         self._is_acking = False
 
@@ -36,7 +38,8 @@ class Settler:
 
     async def _submit_acks(self) -> None:
         while self._acks:
-            acks, self._acks = sorted(self._acks), []
+            acks = sorted(self._acks)
+            self._acks = []
             batches = (acks[start : start + SPANS_MAX] for start in range(0, len(acks), SPANS_MAX))
             await asyncio.gather(*(self._submit(self._as_operation(batch)) for batch in batches))
         self._is_acking = False

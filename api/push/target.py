@@ -32,7 +32,8 @@ class Target:
     def __init__(self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo) -> None:
         self._context = context
         self.sns = sns
-        self.info, self.record = info, info.target
+        self.info = info
+        self.record = info.target
         self.breaker = Breaker(info.target.health, time.monotonic(), time.time_ns() // 1_000_000)
         self._reported = (info.target.health.state, info.target.health.reason, self.breaker.paused_until_s)
         self._destination: Destination | None = None
@@ -68,7 +69,8 @@ class Target:
 
     def retry_delay_ms(self, token: int, message: Message, result: Result) -> int:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
-        settings, about = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF), message.delivery.about
+        settings = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF)
+        about = message.delivery.about
         delay_ms = max(
             backoff_ms(settings, message.delivery.attempt, token, message.id),
             min(result.pause_ms, THROTTLED_DELAY_MS_MAX),

@@ -36,7 +36,9 @@ class Batch(ABC):
     frame_type: ClassVar[type[frames.Request]]
 
     def __init__(self, caller: Caller, queue: str) -> None:
-        self._caller, self._queue, self._started_s = caller, queue, time.monotonic()
+        self._caller = caller
+        self._queue = queue
+        self._started_s = time.monotonic()
         self.parts: list[_Part] = []
         self.size = 0
         caller.start(self._run())
@@ -54,7 +56,8 @@ class Batch(ABC):
         """Return the response to a frame with these results."""
 
     async def _run(self) -> None:
-        caller, kind = self._caller, KINDS[self.frame_type]
+        caller = self._caller
+        kind = KINDS[self.frame_type]
         if self.frame_type is frames.Ack and all(channel.may_hold_acks and not id_ for channel, id_, _ in self.parts):
             await caller.hold_acks()
         if caller.batches.get((self.frame_type, self._queue)) is self:
@@ -144,7 +147,8 @@ _BATCHES: dict[type[frames.Request], type[Batch]] = {frames.Send: _Sends, frames
 def start_request(caller: Caller, channel: Channel, frame: frames.Request) -> None:
     """Start a request, in a batch if possible. Its task writes the response."""
     body = bytes(frame.body)  # a copy, so that a slow request does not keep its whole message in memory
-    frame_type, size = type(frame), len(body)
+    frame_type = type(frame)
+    size = len(body)
     channel.begin_request(size)
     if frame_type is not frames.Ack or frame.id:
         caller.release_acks(is_send=frame_type is frames.Send)

@@ -45,8 +45,13 @@ class Caller:
         start: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:
         """`reservation` is empty, and names the caller's account. `start` runs a task: see `Streams.start`."""
-        self.app, self.client, self.meter, self.start = app, app[CLIENT], app[METER], start
-        self.grant, self.submitter, self.reservation = grant, Submitter(app, grant, ACCESS_PROBLEMS), reservation
+        self.app = app
+        self.client = app[CLIENT]
+        self.meter = app[METER]
+        self.start = start
+        self.grant = grant
+        self.submitter = Submitter(app, grant, ACCESS_PROBLEMS)
+        self.reservation = reservation
         self.tracer: Tracer | None = None
         self.streams: set[Channel] = set()
         self.pools: dict[object, Pool] = {}
@@ -64,12 +69,15 @@ class Caller:
 
     async def refresh(self) -> None:
         """Renew the grant, or close the caller's streams and raise `Problem`. Also raises `ClusterError`."""
-        cache, key = self.app[KEYS], self.grant.key
+        cache = self.app[KEYS]
+        key = self.grant.key
         key_set = await cache.current()
         if key is None:
-            is_valid, problem = not key_set.keys, no_key
+            is_valid = not key_set.keys
+            problem = no_key
         else:
-            is_valid, problem = key.id in key_set.keys and await cache.find(key.id, key_set) == key, revoked
+            is_valid = key.id in key_set.keys and await cache.find(key.id, key_set) == key
+            problem = revoked
         if not is_valid:
             self.close_streams(problem())
             raise problem()

@@ -54,7 +54,8 @@ class Channel(asyncio.Protocol, ABC):
     """
 
     def __init__(self, encoding: Encoding, reservation: Reservation, settings: HttpSettings) -> None:
-        self.encoding, self._settings = encoding, settings
+        self.encoding = encoding
+        self._settings = settings
         self.is_open = self.is_congested = self.is_stalled = self.is_unresponsive = False
         self.in_flight = self._in_flight_bytes = 0
         self.may_hold_acks = True
@@ -65,7 +66,8 @@ class Channel(asyncio.Protocol, ABC):
         self._pinged_s = -inf
         self._silence_ms = 0
         """The limit that the client has chosen, if any."""
-        self._input, self._output = reservation.sibling(), reservation.sibling()
+        self._input = reservation.sibling()
+        self._output = reservation.sibling()
         self._reader = Reader(UNCOUNTED_BYTES)
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport
@@ -77,7 +79,9 @@ class Channel(asyncio.Protocol, ABC):
         """Whether the transport is full, and whether output then stays in the backlog. As soon as the client reads a
         little, a TLS transport passes on all that it holds and stops reporting it, so it must never hold much.
         """
-        self._is_reading, self._is_flush_due, self._is_over_budget = True, False, False
+        self._is_reading = True
+        self._is_flush_due = False
+        self._is_over_budget = False
         self._is_lost = self._is_suspended = False
         self._deferred: asyncio.Task[None] | None = None
         """Continues with the buffered input in the next time slice."""
@@ -98,7 +102,8 @@ class Channel(asyncio.Protocol, ABC):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Take over the connection."""
-        self._transport, self.is_open = cast(asyncio.Transport, transport), True
+        self._transport = cast(asyncio.Transport, transport)
+        self.is_open = True
         self._transport.set_write_buffer_limits(WRITE_BYTES)
         self._holds_back = transport.get_extra_info("sslcontext") is not None
 
@@ -113,7 +118,8 @@ class Channel(asyncio.Protocol, ABC):
     def data_received(self, data: bytes) -> None:
         """Handle the messages that are complete, as far as the limits allow."""
         if self.is_open:
-            self.heard_s, self.respond_by_s = time.monotonic(), inf
+            self.heard_s = time.monotonic()
+            self.respond_by_s = inf
             if self.is_unresponsive:
                 self.is_unresponsive = False
                 self.on_flow_changed()
@@ -152,7 +158,8 @@ class Channel(asyncio.Protocol, ABC):
 
     def _read(self) -> None:
         """Handle buffered input, then update its reservation and decide whether to read more from the socket."""
-        reader, is_incomplete = self._reader, False
+        reader = self._reader
+        is_incomplete = False
         try:
             while self.is_open and reader.buffer and self._deferred is None and not self._is_blocked():
                 if time_slice.is_used_up():
@@ -226,7 +233,8 @@ class Channel(asyncio.Protocol, ABC):
 
     def check_silence(self, now_s: float) -> None:
         """Ping a client that has been silent, and close the stream if it stays so."""
-        limit_ms, silent_ms = self._silence_ms or SILENCE_MS, 1000 * (now_s - self.heard_s)
+        limit_ms = self._silence_ms or SILENCE_MS
+        silent_ms = 1000 * (now_s - self.heard_s)
         if silent_ms >= limit_ms and self._pinged_s > self.heard_s and not self._is_blocked():
             detail = f"The client sent nothing, not even a pong, for {limit_ms} ms."
             self.close(CloseCode.SILENT, violation(CloseCode.SILENT, detail).problem)
@@ -237,7 +245,8 @@ class Channel(asyncio.Protocol, ABC):
 
     def challenge(self) -> None:
         """Stop the deliveries to a client that has missed `respond_by_s`, until it responds to a ping."""
-        self.is_unresponsive, self.respond_by_s = True, inf
+        self.is_unresponsive = True
+        self.respond_by_s = inf
         self._ping()
         self.on_flow_changed()
 
@@ -371,7 +380,8 @@ class Channel(asyncio.Protocol, ABC):
     def _end(self, code: CloseCode) -> None:
         """Stop handling frames. The requests in flight finish, and keep their memory reserved until then."""
         if self.is_open:
-            self.is_open, self._reader = False, Reader(0)
+            self.is_open = False
+            self._reader = Reader(0)
             self._unsent.clear()
             self._input.resize(self._in_flight_bytes, force=True)
             self.on_closed(code)

@@ -53,7 +53,8 @@ class Departures:
     """The consumers of one gateway that are in their grace period."""
 
     def __init__(self, client: ShardRouter, pending_max: int) -> None:
-        self._client, self._pending_max = client, pending_max
+        self._client = client
+        self._pending_max = pending_max
         self._pending: dict[Consumer, asyncio.Task[None]] = {}
         self._returns_s: dict[Consumer, float] = {}
         """When the first grace period ends, for the pending consumers whose leases are to end."""
@@ -63,7 +64,8 @@ class Departures:
 
     def add(self, subscription: StreamSubscription, *, ends_leases: bool) -> None:
         """Start or restart the grace period for a subscription that has ended, if it asked for one."""
-        consumer, grace_ms = subscription.consumer, subscription.return_after_ms
+        consumer = subscription.consumer
+        grace_ms = subscription.return_after_ms
         if consumer is None or grace_ms is None or (consumer in self._pending and not ends_leases):
             return
         if (earlier := self._pending.pop(consumer, None)) is not None:
@@ -81,10 +83,14 @@ class Departures:
         self._pending_max = 0
         for task in [*self._pending.values(), *self._sweepers.values()]:
             task.cancel()
-        self._pending, self._returns_s, self._due, self._sweepers = {}, {}, {}, {}
+        self._pending = {}
+        self._returns_s = {}
+        self._due = {}
+        self._sweepers = {}
 
     async def _run(self, consumer: Consumer, grace_ms: int, *, ends_leases: bool) -> None:
-        queue, grace_s = consumer[0], grace_ms / 1000
+        queue = consumer[0]
+        grace_s = grace_ms / 1000
         while True:
             leaders = self._leaders(queue)
             await asyncio.sleep(grace_s)
@@ -126,7 +132,8 @@ class Departures:
 
     async def _sweep(self, queue: str, batch: Results, leaders: Leaders) -> None:
         """End the leases of some consumers, and set their results. `leaders` served during their grace period."""
-        client, start = self._client, b""
+        client = self._client
+        start = b""
         for _ in range(SCANS_MAX):
             query = FindAbandonedLeases(queue, _undecided(batch), start)
             found = (await client.submit(query, timeout_ms=TIMEOUT_MS)).outcome

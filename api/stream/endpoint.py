@@ -26,7 +26,8 @@ _SUBPROTOCOL = "Sec-WebSocket-Protocol"
 async def open_stream(request: web.Request) -> web.StreamResponse:
     """Open a stream."""
     reject_foreign_origin(request)
-    streams, key = request.app[STREAMS], _websocket_key(request)
+    streams = request.app[STREAMS]
+    key = _websocket_key(request)
     headers = {"Upgrade": "websocket", "Sec-WebSocket-Accept": accept_key(key)}
     if subprotocol := _subprotocol(request):
         headers[_SUBPROTOCOL] = subprotocol

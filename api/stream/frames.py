@@ -25,7 +25,8 @@ connection that is idle for 30 s.
 """
 SILENCE_MS = 3 * PING_INTERVAL_MS
 """Silence after which a stream is closed, unless a subscription has chosen another limit."""
-SILENCE_MS_MIN, SILENCE_MS_MAX = 10_000, 12 * 3600 * 1000
+SILENCE_MS_MIN = 10_000
+SILENCE_MS_MAX = 12 * 3600 * 1000
 RETURN_AFTER_MS_MAX = 60_000
 FEATURES = ["one_per_group", "return_after_ms", "silence_ms"]
 """The fields of a subscription that older releases refuse."""

@@ -38,7 +38,9 @@ class PausedPools:
         self, client: ShardRouter, timeout_ms: int, start: Callable[[Coroutine[Any, Any, None]], object]
     ) -> None:
         """`start` runs a task: see `Streams.start`."""
-        self._client, self._timeout_ms, self._start = client, timeout_ms, start
+        self._client = client
+        self._timeout_ms = timeout_ms
+        self._start = start
         self._visits: dict[str, _Visits] = {}
 
     def check(self, pools: Iterable[Pool], now_s: float) -> None:

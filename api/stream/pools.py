@@ -97,7 +97,9 @@ class Pool:
     )
 
     def __init__(self, caller: Caller, key: object, source: Source) -> None:
-        self._caller, self._key, self._source = caller, key, source
+        self._caller = caller
+        self._key = key
+        self._source = source
         self._members: set[StreamSubscription] = set()
         self._turns: OrderedDict[StreamSubscription, None] = OrderedDict()
         """The members that offer credit, in the order in which they get messages."""
@@ -162,7 +164,8 @@ class Pool:
 
     def offer(self, subscription: StreamSubscription, credit: int) -> None:
         """Set the credit that a member offers, and start or cancel receives to match."""
-        change, subscription.offered = credit - subscription.offered, credit
+        change = credit - subscription.offered
+        subscription.offered = credit
         self._offered += change
         if credit:
             self._turns[subscription] = None
@@ -185,7 +188,9 @@ class Pool:
 
     async def _run(self) -> None:
         """Make one receive, for the credit that has accumulated by the time that this task starts."""
-        caller, reservation, started_s = self._caller, self._caller.reservation.sibling(), time.monotonic()
+        caller = self._caller
+        reservation = self._caller.reservation.sibling()
+        started_s = time.monotonic()
         try:
             try:
                 if self._paused_checks >= PAUSED_CHECKS:
@@ -218,7 +223,9 @@ class Pool:
         self._wake()
 
     async def _receive(self, count: int, reservation: Reservation) -> None:
-        caller, task, slowdowns = self._caller, asyncio.current_task(), self._slowdowns
+        caller = self._caller
+        task = asyncio.current_task()
+        slowdowns = self._slowdowns
         assert task is not None
         operation = msgspec.structs.replace(
             self._source.receive, messages_max=count, token=new_token(), wait_ms=self._wait_ms()
@@ -236,7 +243,8 @@ class Pool:
         if not outcome.deliveries:
             return
         self._requested += count
-        dealt, arrived_s = 0, time.monotonic()
+        dealt = 0
+        arrived_s = time.monotonic()
         try:
             async with self._delivery_lock:  # keeps the order of the receives if one of them yields
                 if slowdowns != self._slowdowns:  # these messages would overtake the ones that were released
@@ -248,13 +256,15 @@ class Pool:
                     self._dissolve()
                 is_divided = len(block) > INLINE_BYTES and not operation.bytes_max
                 sizes = list(map(_size_of, messages)) if is_divided else None
-                hold_s, has_waited = min(HOLD_S, self._source.lease_s / 4 or HOLD_S), False
+                hold_s = min(HOLD_S, self._source.lease_s / 4 or HOLD_S)
+                has_waited = False
                 while (dealt := self._deal(messages, dealt, sizes)) < len(messages) and self._turns:
                     has_waited = True
                     if not await self._wait_for_member(arrived_s + hold_s):
                         break
                 if has_waited and dealt < len(messages):
-                    self._count_max, self._slowdowns = max(1, min(dealt, RECEIVE_MESSAGES_MAX // 2)), slowdowns + 1
+                    self._count_max = max(1, min(dealt, RECEIVE_MESSAGES_MAX // 2))
+                    self._slowdowns = slowdowns + 1
                 elif self._count_max < RECEIVE_MESSAGES_MAX and time.monotonic() - arrived_s < hold_s / 4:
                     self._count_max = min(2 * self._count_max, RECEIVE_MESSAGES_MAX)
         finally:
@@ -280,7 +290,8 @@ class Pool:
         return wait_ms if wait_ms >= WAIT_MS_MAX else wait_ms + 1000 * RENEWAL_S
 
     async def _format(self, outcome: Received, block: memoryview) -> list[Any]:
-        raw, body_json = self._source.raw, self._source.body_json
+        raw = self._source.raw
+        body_json = self._source.body_json
         messages = delivered(outcome, block, raw=raw)
         if body_json and not raw:
             await unquote_json(messages)
@@ -298,12 +309,17 @@ class Pool:
 
         `sizes` is None if the messages are one piece.
         """
-        turns, dealt, share, left_in_round = self._turns, start, 0, 0
-        now_s, passed_over = time.monotonic(), list[StreamSubscription]()
+        turns = self._turns
+        dealt = start
+        share = 0
+        left_in_round = 0
+        now_s = time.monotonic()
+        passed_over = list[StreamSubscription]()
         respond_by_s = now_s + self._respond_within_s
         while turns and dealt < len(messages):
             if not left_in_round:
-                share, left_in_round = max(1, (len(messages) - dealt) // len(turns)), len(turns)
+                share = max(1, (len(messages) - dealt) // len(turns))
+                left_in_round = len(turns)
             left_in_round -= 1
             member, _ = turns.popitem(last=False)
             channel = member.channel

@@ -25,10 +25,13 @@ class _Kind:
     """A type of request: its label in metrics and traces, and the path, status and body types of its HTTP route."""
 
     def __init__(self, name: str, path: str, status: int, in_json: Any, packed: Any = None) -> None:
-        self.route, self.path, self.status = f"STREAM {name}", path, status
+        self.route = f"STREAM {name}"
+        self.path = path
+        self.status = status
         self.resource = "topic" if "topics" in path else "queue"
         self.right = Right.SEND if name in ("send", "publish") else Right.RECEIVE
-        self.in_json, self.packed = in_json, packed or in_json
+        self.in_json = in_json
+        self.packed = packed or in_json
 
     def check_name(self, caller: Caller, name: str) -> None:
         """Raise `Problem` unless `name` is valid, and the caller may make this request for it."""
@@ -55,7 +58,8 @@ async def respond(
     options: frames.RequestOptions | None = None,
 ) -> None:
     """Run a request that the channel counts as in flight, and write its response."""
-    kind, options = KINDS[frame_type], options or _NO_OPTIONS
+    kind = KINDS[frame_type]
+    options = options or _NO_OPTIONS
     started_s = time.monotonic()
     try:
         if time_slice.is_used_up():

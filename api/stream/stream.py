@@ -44,7 +44,8 @@ class Stream(Channel):
     def __init__(self, streams: Streams, request: web.Request, encoding: frames.Encoding, grant: Grant | None) -> None:
         """`grant` is None if the client must authenticate with its first frame."""
         super().__init__(encoding, reservation_of(request), request.app[SETTINGS])
-        self._streams, self.opened_s = streams, time.monotonic()
+        self._streams = streams
+        self.opened_s = time.monotonic()
         self.address = reservation_of(request).address
         self.caller: Caller | None = None
         self.subscriptions = Subscriptions()
@@ -63,7 +64,8 @@ class Stream(Channel):
             self._authenticate(request, grant)
 
     def _authenticate(self, request: web.Request, grant: Grant) -> None:
-        self._upgrade, self.caller = None, self._streams.caller_for(request, grant)
+        self.caller = self._streams.caller_for(request, grant)
+        self._upgrade = None
         self.caller.streams.add(self)
         self.admit(self.caller.reservation.account, frames.MESSAGE_BYTES_MAX)
 
@@ -136,7 +138,9 @@ class Stream(Channel):
     async def _start_subscription(
         self, caller: Caller, subscription: StreamSubscription, queue: str, params: frames.SubscribeIn, body_bytes: int
     ) -> None:
-        started_s, form, response = time.monotonic(), self.encoding.form, {}
+        started_s = time.monotonic()
+        form = self.encoding.form
+        response = {}
         if params.return_after_ms is not UNSET and not params.consumer:  # its leases are found by the name
             params.consumer = response["consumer"] = f"stream-{secrets.token_hex(8)}"
         try:
@@ -195,7 +199,8 @@ class Stream(Channel):
 
     def on_closed(self, code: CloseCode) -> None:
         """See `Channel`."""
-        self._upgrade, subscriptions = None, [*self.subscriptions.interrupted.values(), *self.subscriptions.values()]
+        self._upgrade = None
+        subscriptions = [*self.subscriptions.interrupted.values(), *self.subscriptions.values()]
         self.end_subscriptions()
         for subscription in subscriptions:
             self._streams.departures.add(subscription, ends_leases=True)
@@ -203,7 +208,8 @@ class Stream(Channel):
 
 
 def _too_many_subscriptions(holder: str, limit: int) -> Problem:
-    detail, remedy = f"{holder} may have {limit} subscriptions.", "End some, or use another stream or node."
+    detail = f"{holder} may have {limit} subscriptions."
+    remedy = "End some, or use another stream or node."
     return Problem(
         429, "too-many-subscriptions", "There are too many subscriptions", detail, limit=limit, remedy=remedy
     )

@@ -39,7 +39,9 @@ class Streams:
     """The streams of one gateway, and their callers."""
 
     def __init__(self, app: web.Application) -> None:
-        self._app, self._meter, self._settings = app, app[METER], app[SETTINGS]
+        self._app = app
+        self._meter = app[METER]
+        self._settings = app[SETTINGS]
         self.open: set[Stream] = set()
         self.is_draining = self.is_closing = False
         """Whether subscriptions are refused, and whether all requests are."""

@@ -45,8 +45,12 @@ class StreamSubscription:
         frame_id: int,
         credit: int,
     ) -> None:
-        self.channel, self._registry, self.id, self.credit = channel, registry, frame_id, min(credit, CREDIT_MAX)
-        self._announcer, self._is_announced = announcer, False
+        self.channel = channel
+        self._registry = registry
+        self.id = frame_id
+        self.credit = min(credit, CREDIT_MAX)
+        self._announcer = announcer
+        self._is_announced = False
         self.pool: Pool | None = None
         self.offered = 0
         """The credit that the pool may use: all of it, or none while the client is not reading or not responding."""

@@ -16,11 +16,20 @@ from aiohttp._websocket.helpers import websocket_mask
 from trimaran.api.http.problem import Problem
 from trimaran.api.input.text import is_utf8
 
-CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
+CONTINUATION = 0
+TEXT = 1
+BINARY = 2
+CLOSE = 8
+PING = 9
+PONG = 10
 CONTROL_BYTES_MAX = 125
-_FINAL, _RESERVED, _MASKED = 0x80, 0x70, 0x80
+_FINAL = 0x80
+_RESERVED = 0x70
+_MASKED = 0x80
 _ACCEPT_SUFFIX = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-_SHORT, _MEDIUM, _LONG = struct.Struct("!BB"), struct.Struct("!BBH"), struct.Struct("!BBQ")
+_SHORT = struct.Struct("!BB")
+_MEDIUM = struct.Struct("!BBH")
+_LONG = struct.Struct("!BBQ")
 
 
 class CloseCode(IntEnum):
@@ -45,7 +54,8 @@ class StreamError(Exception):
 
     def __init__(self, code: CloseCode, problem: Problem) -> None:
         super().__init__(problem.document["detail"])
-        self.code, self.problem = code, problem
+        self.code = code
+        self.problem = problem
 
 
 def violation(code: CloseCode, detail: str) -> StreamError:
@@ -92,7 +102,8 @@ class Reader:
         self.bytes_max = bytes_max
         self.buffer = bytearray()
         """The received bytes that have not been read. The owner appends to it."""
-        self._fragments, self._opcode = bytearray(), CONTINUATION
+        self._fragments = bytearray()
+        self._opcode = CONTINUATION
 
     @property
     def size(self) -> int:
@@ -107,8 +118,11 @@ class Reader:
         buffer = self.buffer
         if len(buffer) < 2:
             return None
-        first, second = buffer[0], buffer[1]
-        opcode, size, start = first & 0x0F, second & 0x7F, 6
+        first = buffer[0]
+        second = buffer[1]
+        opcode = first & 0x0F
+        size = second & 0x7F
+        start = 6
         if first & _RESERVED or not second & _MASKED:
             raise violation(CloseCode.PROTOCOL_ERROR, "A WebSocket frame is not masked, or uses an extension.")
         if size > CONTROL_BYTES_MAX:
@@ -135,5 +149,6 @@ class Reader:
             self._opcode = self._opcode or opcode
             return CONTINUATION, bytearray()
         whole = self._opcode, self._fragments
-        self._fragments, self._opcode = bytearray(), CONTINUATION
+        self._fragments = bytearray()
+        self._opcode = CONTINUATION
         return whole

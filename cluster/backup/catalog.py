@@ -147,7 +147,9 @@ class Catalog:
     """Reads and writes one cluster's objects. Thread-safe. Methods raise `BackupError`."""
 
     def __init__(self, destination: Destination, codec: Codec, cluster: str) -> None:
-        self.destination, self.codec, self.cluster = destination, codec, cluster
+        self.destination = destination
+        self.codec = codec
+        self.cluster = cluster
 
     # --- objects ------------------------------------------------------------------------------------------------------
 
@@ -258,7 +260,9 @@ class Uploads:
     """The objects of one shard that are being uploaded for the point `number`, each in its own thread."""
 
     def __init__(self, catalog: Catalog, number: int, shard: int) -> None:
-        self.catalog, self._number, self.shard = catalog, number, shard
+        self.catalog = catalog
+        self._number = number
+        self.shard = shard
         self._running: list[BackgroundTask[ObjectRef]] = []
         self._done: dict[str, ObjectRef] = {}
         self._paths: list[str] = []

@@ -36,7 +36,8 @@ class _ShardFeed:
     """Implements `Feed` for one shard. The writer calls its public methods from its own thread."""
 
     def __init__(self, connection: BackupConnection, shard: int) -> None:
-        self._connection, self._shard = connection, shard
+        self._connection = connection
+        self._shard = shard
         self.inbox = queue.SimpleQueue[BackupResponse | None]()
 
     def monotonic(self) -> float:
@@ -68,7 +69,8 @@ class _ShardConnection(ShardClient):
 
     def attach(self, feed: _ShardFeed) -> Self:
         """Call this before the event loop runs again, so before any link connects."""
-        self._feed, self.links.is_backup = feed, True
+        self._feed = feed
+        self.links.is_backup = True
         return self
 
     def _on_response(self, response: ControlResponse) -> None:
@@ -123,7 +125,8 @@ class BackupConnection(ShardRouter):
         # Unlike a gateway, this process outlives its node.
         if self.layout.cluster not in ("", self.shard_0.links.cluster):
             self._closing = asyncio.gather(*(client.close() for client in self.data_shards.values()))
-            self.layout, self.data_shards = Layout(), {}
+            self.layout = Layout()
+            self.data_shards = {}
         super()._on_report(name, report)
 
     def _refresh_views(self) -> None:
@@ -131,7 +134,8 @@ class BackupConnection(ShardRouter):
         self._loop.call_later(VIEW_S, self._refresh_views)
 
     def _build_view(self, shard: int) -> View:
-        links, own = self.client_of(shard).links, self.shard_0.links.own
+        links = self.client_of(shard).links
+        own = self.shard_0.links.own
         if own.report is None:
             cause = f"node {self.node} is not running here ({own.cause or 'no response'})"
             return _no_view(f"{cause}: start it, and run this as its user with its --config")

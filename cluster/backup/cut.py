@@ -68,7 +68,8 @@ def _ask_all(
 ) -> dict[int, BackupHoldResponse]:
     """Send a request to all leaders at once, and return their responses. Raises `ClusterUnavailableError`."""
     numbers = {shard: reader.send_hold(leaders[shard], is_release=is_release) for shard, reader in readers.items()}
-    deadline_s, responses = readers[0].feed.monotonic() + timeout_s, {}
+    deadline_s = readers[0].feed.monotonic() + timeout_s
+    responses = {}
     for shard, reader in readers.items():
         response = reader.await_response(BackupHoldResponse, leaders[shard], numbers[shard], deadline_s)
         if response is None:

@@ -49,7 +49,8 @@ class Directory:
     """Implements `Destination` in a directory, which is created with the first object."""
 
     def __init__(self, root: Path, check_space: SpaceCheck = no_check) -> None:
-        self._root, self._check_space = root, check_space
+        self._root = root
+        self._check_space = check_space
         self.location = str(root)
         self._synced: set[Path] = set()
 

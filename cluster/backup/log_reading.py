@@ -39,7 +39,8 @@ def read_to_cut(readers: Readers, tails: Tails) -> None:
     if cut is None:
         raise NewShardError
     for shard, tail in tails.items():
-        reader, feed = readers[shard], readers[shard].feed
+        reader = readers[shard]
+        feed = readers[shard].feed
         if tail.index > cut[shard]:  # its disks were rolled back, or it was recovered by force
             raise LogGapError
         advanced_s = feed.monotonic()

@@ -14,8 +14,11 @@ class LogTail:
 
     def __init__(self, uploads: Uploads, start: ShardPoint, at_ms: int) -> None:
         """No operation up to `start` is later than `at_ms`."""
-        self.start, self.cluster = start, uploads.catalog.cluster
-        self.index, self.term, self.at_ms = start.index, start.term, at_ms
+        self.start = start
+        self.cluster = uploads.catalog.cluster
+        self.index = start.index
+        self.term = start.term
+        self.at_ms = at_ms
         self._uploads = uploads
         self._paths: list[str] = []
         self._entries: list[tuple[int, bytes]] = []
@@ -30,7 +33,9 @@ class LogTail:
         """Append the next entries, which `calendar` dates."""
         for term, payload in entries:
             self._entries.append((term, payload))
-            self.index, self.term, self._bytes = self.index + 1, term, self._bytes + len(payload)
+            self.index = self.index + 1
+            self.term = term
+            self._bytes = self._bytes + len(payload)
             if payload[0] == ENTRY_KIND:
                 self.at_ms = max(self.at_ms, calendar.date_of(ENTRY_HEADER.unpack_from(payload)[1]))
         if self._bytes >= OBJECT_BYTES:
@@ -40,7 +45,8 @@ class LogTail:
         if self._entries:
             first = self.index + 1 - len(self._entries)
             self._paths.append(self._uploads.add("log", msgspec.msgpack.encode(self._entries), first, self.index))
-            self._entries, self._bytes = [], 0
+            self._entries = []
+            self._bytes = 0
 
     def finish(self) -> tuple[ShardPoint, int]:
         """Upload the rest. Return the shard's part of the new point, and the bytes that were uploaded for it."""

@@ -30,9 +30,12 @@ KEY_PREFIX = "trimaran-backup-key-"
 
 _MAGIC = b"TRMB"
 _HEADER = struct.Struct("<4sB?8s12s")
-_KEY_BYTES, _NONCE_BYTES, _CRC_BYTES = 32, 12, 4
+_KEY_BYTES = 32
+_NONCE_BYTES = 12
+_CRC_BYTES = 4
 _NO_KEY = bytes(8)
-_SAMPLE_BYTES, _SAMPLES = 8192, 8
+_SAMPLE_BYTES = 8192
+_SAMPLES = 8
 _COMPRESSED_RATIO_MAX = 0.8
 """Content is stored uncompressed unless samples shrink to this ratio. Inflating is the slowest step of a restore."""
 

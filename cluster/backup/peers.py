@@ -28,7 +28,8 @@ async def started_peers(node: str, peers: Mapping[str, str], cluster: str, term:
 
 async def _term_of(name: str, address: str, hello: Hello, tls: Tls | None) -> int:
     """Return a replica's term, or 0 if it is unreachable or in another cluster."""
-    term, done = 0, asyncio.Event()
+    term = 0
+    done = asyncio.Event()
 
     def on_frame(connection: Connection, kind: int, payload: memoryview) -> None:
         nonlocal term

@@ -16,7 +16,8 @@ def probe(catalog: Catalog, *, prunes: bool) -> list[str]:
 
     The object is new, and is written beside the manifests and like one. Any policy that admits them admits it too.
     """
-    destination, warnings = catalog.destination, []
+    destination = catalog.destination
+    warnings = []
     path = f"{catalog.cluster}/points/probe-{secrets.token_hex(8)}"
     destination.create(path, _CONTENT)
     with suppress(BackupError):  # write-once storage may refuse in its own way

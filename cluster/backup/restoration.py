@@ -54,7 +54,9 @@ class Restoration(NamedTuple):
     @property
     def places(self) -> dict[int, dict[str, int]]:
         """The nodes of each data shard, dealt out round robin, with their ports. Raises `BackupError`."""
-        nodes, taken, places = sorted(self.peers), set(self.peers.values()), dict[int, dict[str, int]]()
+        nodes = sorted(self.peers)
+        taken = set(self.peers.values())
+        places = dict[int, dict[str, int]]()
         count = min(REPLICAS, len(nodes))
         for position, shard in enumerate(self.point.shard_numbers[1:]):
             places[shard] = {}

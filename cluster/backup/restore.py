@@ -215,7 +215,8 @@ def _build_all(
     rereads: bool,
 ) -> tuple[Layout, list[AccessKey]]:
     """Build shard 0 in `staging`, and the node's data shards in folders of it. Return the layout and access keys."""
-    point, founded = restoration.point, initial_identity(node, restoration.peers).cluster
+    point = restoration.point
+    founded = initial_identity(node, restoration.peers).cluster
     _check_level(point.level)
     logs = restoration.catalog.logs_of(point)
 
@@ -231,7 +232,8 @@ def _build_all(
         write_members(staging, _found_shard(store, restoration, 0, layout))
         restored_keys = access_keys.answer(store).keys
     for name in layout.replicas_on(node):
-        shard, directory = shard_of(name), directory_of(staging, name)
+        shard = shard_of(name)
+        directory = directory_of(staging, name)
         with _loaded(restoration, shard, logs[shard], directory, opener(directory, name), progress, rereads) as store:
             write_members(directory, _found_shard(store, restoration, shard, layout))
     return layout, restored_keys
@@ -248,12 +250,15 @@ def _loaded(
     rereads: bool,
 ) -> Iterator[DiskStore]:
     """Create a store with a shard's state at the point."""
-    catalog, point = restoration.catalog, restoration.point
-    snapshot, part = catalog.snapshot(point, shard), point.part(shard)
+    catalog = restoration.catalog
+    point = restoration.point
+    snapshot = catalog.snapshot(point, shard)
+    part = point.part(shard)
     needed_bytes = sum(bodies.stored.size for bodies in snapshot.bodies) + snapshot.state_bytes
     if (available := free_bytes(directory.parent)) < needed_bytes:
         raise SnapshotError(f"the backup needs at least {needed_bytes} bytes, but {available} are free")
-    total_bytes, done_bytes = sum(ref.size for ref in _objects(snapshot, log)), 0
+    total_bytes = sum(ref.size for ref in _objects(snapshot, log))
+    done_bytes = 0
 
     def fetch(refs: list[ObjectRef]) -> Iterator[bytes]:
         nonlocal done_bytes
@@ -324,7 +329,8 @@ def _replay(store: DiskStore, entries: list[tuple[int, bytes]]) -> None:
 
 
 def _apply(store: DiskStore, term: int, payload: bytes) -> machine.EntryResult | None:
-    index, result = store.last_index + 1, None
+    index = store.last_index + 1
+    result = None
     store.append(index, term, payload)
     if payload[0] == ENTRY_KIND:
         result = machine.apply(store, index, payload)
@@ -338,8 +344,10 @@ def _apply(store: DiskStore, term: int, payload: bytes) -> machine.EntryResult |
 
 def _found_shard(store: DiskStore, restoration: Restoration, shard: int, layout: Layout) -> Membership:
     """Turn the restored state into that of a shard of a new, paused cluster, and return its membership."""
-    at_ms, term = restoration.point.at_ms, restoration.point.part(shard).term + 1
-    membership, shard_map = membership_of(layout, shard), layout.shard_map
+    at_ms = restoration.point.at_ms
+    term = restoration.point.part(shard).term + 1
+    membership = membership_of(layout, shard)
+    shard_map = layout.shard_map
     stamp_ms = clock_ms(store) or at_ms  # cluster time, which may differ from the calendar and between shards
 
     def apply(operation: Operation) -> None:

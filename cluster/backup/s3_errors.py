@@ -57,7 +57,8 @@ def demands_checksum(error: BaseException) -> bool:
 
 def explain(error: BaseException, action: str, url: str, ca_remedy: str) -> BackupError:
     """Return the error for a failed request. `ca_remedy` is the advice if the service's CA is unknown."""
-    failed, (message, dump) = f"cannot {action} {url}", _parts(error)
+    failed = f"cannot {action} {url}"
+    (message, dump) = _parts(error)
     if re.search("/latest/(api/token|meta-data/)", message):
         return DestinationUnreachableError(
             f"{failed}: no credentials are set, and the instance offers no role; set AWS_ACCESS_KEY_ID and "

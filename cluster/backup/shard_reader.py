@@ -29,7 +29,8 @@ class ShardReader:
 
     def __init__(self, feed: Feed, *, is_plain: bool = False) -> None:
         """A backup that `is_plain` must not read from an encrypted replica."""
-        self.feed, self._is_plain = feed, is_plain
+        self.feed = feed
+        self._is_plain = is_plain
         self.cluster = ""
         """The cluster of the leader that responded last."""
         self.source = ""
@@ -69,7 +70,8 @@ class ShardReader:
 
     def read_log(self, tail: LogTail) -> BackupLogResponse | None:
         """Return the next entries from any replica, or None if those that respond no longer have them."""
-        view, has_gap = self.feed.view(), False
+        view = self.feed.view()
+        has_gap = False
         if view.cluster not in ("", tail.cluster):  # the node was restored or recovered meanwhile
             return None
         self.kept_after = tail.start.index
@@ -96,7 +98,8 @@ class ShardReader:
 
     def _request_log(self, node: str, keep_after: int | None, tail: LogTail | None = None) -> BackupLogResponse | None:
         """Return a replica's status and the entries after `tail`, or None if it does not respond."""
-        feed, number = self.feed, next(self._numbers)
+        feed = self.feed
+        number = next(self._numbers)
         if tail is None:
             feed.send(node, BackupLogRequest(number, 0, 0, keep_after))
         else:

@@ -74,7 +74,9 @@ class _Installer:
         self, uploads: Uploads, after: int, check_space: SpaceCheck, state_file: IO[bytes], bodies_file: IO[bytes]
     ) -> None:
         """The bodies up to the entry `after` are in the destination already."""
-        self._uploads, self._state_file, self._bodies_file = uploads, state_file, bodies_file
+        self._uploads = uploads
+        self._state_file = state_file
+        self._bodies_file = bodies_file
         self._check_space = check_space
         self.checkpoint_index = self.bodies_upto = after
         self.min_snapshot_index = 0
@@ -83,7 +85,8 @@ class _Installer:
         self._latest: BodyBatch | None = None
         self._spooled: list[_Spooled] = []
         self._has_state = False
-        self.state_bytes, self._trailer = 0, Trailer(0)
+        self.state_bytes = 0
+        self._trailer = Trailer(0)
         self._spool_cipher = Cipher(StorageKey().log_key)
         self.applied = (0, 0)
         self.summary: StateSummary | None = None
@@ -122,7 +125,9 @@ class _Installer:
             raise PlainBackupError
         if self._latest is not None:
             self._spool(self._latest)
-        self._latest, self._has_state, self.state_bytes = None, True, size
+        self._latest = None
+        self._has_state = True
+        self.state_bytes = size
         with _spool_errors():
             self._state_file.truncate(0)
 
@@ -152,7 +157,8 @@ class _Installer:
             raise ValueError("the state does not match its checksum")
         try:
             with self.read_state() as state:
-                self.applied, self.summary = applied, state.summarize()
+                self.summary = state.summarize()
+                self.applied = applied
         except BackupError as error:
             raise ValueError(f"the state is damaged: {error.__cause__}") from error  # the next source is tried
 
@@ -211,7 +217,8 @@ def take_snapshot(
             files = [stack.enter_context(tempfile.TemporaryFile(buffering=0)) for _ in range(2)]
         installer = _Installer(uploads, previous.index if previous is not None else 0, check_space, *files)
         source = _receive(feed, installer, uploads.catalog.cluster, min_index, keeps_log, progress)
-        state_paths, inventory_paths = [], []
+        state_paths = []
+        inventory_paths = []
         with installer.read_state() as state:
             for path in upload_inventory(state, uploads, previous):
                 feed.receive(0)  # raises if the process must stop
@@ -254,9 +261,11 @@ def _receive(
 
     connected: set[str] = set()
     receiver = SnapshotReceiver(installer, Tuning(), send, connected)
-    source, available_s = "", feed.monotonic()
+    source = ""
+    available_s = feed.monotonic()
     while not receiver.is_verifying:
-        view, now_s = feed.view(), feed.monotonic()
+        view = feed.view()
+        now_s = feed.monotonic()
         if view.cluster not in ("", cluster):  # they were wiped, restored or recovered
             raise ClusterUnavailableError(f"the nodes now belong to the cluster {view.cluster}: back it up again")
         for node in connected.difference(view.sources):

@@ -94,8 +94,12 @@ class Writer:
         check_space: SpaceCheck = no_check,
     ) -> None:
         """`check_space` guards the temporary files."""
-        self._feed, self._destination, self._codec = feed, destination, codec
-        self._plan, self._listener, self._check_space = plan, listener, check_space
+        self._feed = feed
+        self._destination = destination
+        self._codec = codec
+        self._plan = plan
+        self._listener = listener
+        self._check_space = check_space
         self._token = secrets.token_hex(8)
         self._readers = {0: ShardReader(feed, is_plain=codec.is_plain)}
         self._catalog = Catalog(destination, codec, "")
@@ -110,9 +114,11 @@ class Writer:
 
     def run(self) -> None:
         """Take snapshots until `StoppedError` or `PermanentError` is raised. Other failures are retried."""
-        feed, backoff_s = self._feed, RETRY_S[0]
+        feed = self._feed
+        backoff_s = RETRY_S[0]
         while True:
-            due_s, has_failed = feed.monotonic() + self._plan.every_ms / 1000, False
+            due_s = feed.monotonic() + self._plan.every_ms / 1000
+            has_failed = False
             try:
                 self.snapshot()
                 backoff_s = RETRY_S[0]
@@ -120,7 +126,9 @@ class Writer:
                 raise
             except BackupError as error:
                 self._listener.on_warning(f"{error}. Trying again in {backoff_s:.0f} s")
-                due_s, has_failed, backoff_s = feed.monotonic() + backoff_s, True, min(2 * backoff_s, RETRY_S[1])
+                due_s = feed.monotonic() + backoff_s
+                has_failed = True
+                backoff_s = min(2 * backoff_s, RETRY_S[1])
             # The log is followed even while snapshots fail, for example because the nodes lack the space for one.
             if self._plan.follows and self._number and not self._keep_following(due_s) and not has_failed:
                 self._listener.on_warning(f"{self._gap_cause}: taking a new snapshot")
@@ -206,13 +214,16 @@ class Writer:
             for catalog, numbers in catalogs_in(self._destination, self._codec).items():
                 catalog.intact_point(numbers, len(numbers) - 1)  # raises if the destination has another key
             self._catalog = Catalog(self._destination, self._codec, reader.cluster)
-            self._number, self._gap_after, self._readers = None, 0, {0: reader}
+            self._number = None
+            self._gap_after = 0
+            self._readers = {0: reader}
         return response
 
     def _read_newest(self) -> Point | None:
         """Return the newest intact point. Raises `PermanentError` if another process has written one meanwhile."""
         numbers = self._catalog.numbers()
-        newest, number = self._catalog.intact_point(numbers, len(numbers) - 1), max(numbers, default=0)
+        newest = self._catalog.intact_point(numbers, len(numbers) - 1)
+        number = max(numbers, default=0)
         # A manifest whose upload seemed to fail may have arrived after all.
         if self._number is not None and number > self._number and (newest is None or newest.writer != self._token):
             raise self._second_writer(number)
@@ -243,11 +254,13 @@ class Writer:
                     "disk is nearly full: run the backup again"
                 ) from None
         parts, sizes = zip(*(tail.finish() for tail in draft.tails.values()), strict=True)
-        at_ms, ordered_from = max(tail.at_ms for tail in draft.tails.values()), 0
+        at_ms = max(tail.at_ms for tail in draft.tails.values())
+        ordered_from = 0
         if draft.newest is not None and draft.newest.at_ms > at_ms + SET_BACK_MS:
             ordered_from = draft.number
         elif draft.newest is not None:
-            at_ms, ordered_from = max(at_ms, draft.newest.at_ms), draft.newest.ordered_from
+            at_ms = max(at_ms, draft.newest.at_ms)
+            ordered_from = draft.newest.ordered_from
         return Point(
             number=draft.number,
             base=draft.number,
@@ -273,7 +286,8 @@ class Writer:
             self._upload_snapshot(draft, shard, None, leader)
 
     def _upload_snapshot(self, draft: _Draft, shard: int, previous: Snapshot | None, leader: BackupLogResponse) -> None:
-        reader, uploads = self._reader(shard), Uploads(self._catalog, draft.number, shard)
+        reader = self._reader(shard)
+        uploads = Uploads(self._catalog, draft.number, shard)
         draft.uploads.append(uploads)
 
         def progress(step: str, percent: int) -> None:
@@ -349,7 +363,8 @@ class Writer:
         Return False at once if a log has a gap, a shard is new, or the clocks were set back. Raises `BackupError` or
         `StoppedError`.
         """
-        feed, point = self._feed, self._read_newest()
+        feed = self._feed
+        point = self._read_newest()
         if point is None or point.number != self._number or point.number == self._gap_after:
             self._gap_cause = str(LogGapError())
             return False
@@ -360,11 +375,13 @@ class Writer:
             try:
                 point = self._next_point(point, min(until_s, feed.monotonic() + LOG_POINT_S))
             except (LogGapError, NewShardError) as error:
-                self._gap_after, self._gap_cause = self._number or 0, str(error)
+                self._gap_after = self._number or 0
+                self._gap_cause = str(error)
                 return False
             clocks_ms = [self._reader(shard).clock_ms for shard in point.shard_numbers]
             if all(clocks_ms) and point.at_ms > max(clocks_ms) + SET_BACK_MS:
-                self._gap_after, self._gap_cause = point.number, "the clocks were set back"
+                self._gap_after = point.number
+                self._gap_cause = "the clocks were set back"
                 return False
             if feed.monotonic() - recorded_s >= RECORD_S:
                 recorded_s = feed.monotonic()
@@ -373,7 +390,8 @@ class Writer:
 
     def _next_point(self, previous: Point, until_s: float) -> Point:
         """Read the logs until `until_s`, write a point if they have grown, and return the newest point."""
-        feed, needs_cut = self._feed, len(previous.shards) > 1
+        feed = self._feed
+        needs_cut = len(previous.shards) > 1
         tails = {
             part.shard: LogTail(Uploads(self._catalog, previous.number + 1, part.shard), part, previous.at_ms)
             for part in previous.shards

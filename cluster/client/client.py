@@ -174,7 +174,8 @@ class ShardClient(ControlClient):
         self._raise_if_unavailable()
         timeout_s = timeout_ms / 1000
         if self._merging.can_merge(operation, block):
-            began_s, part = time.monotonic(), self._merging.add(operation, block)
+            began_s = time.monotonic()
+            part = self._merging.add(operation, block)
             waiting = self._deadlines.add(part, timeout_s)
             try:
                 reply: Reply[Any] | None = await part.future
@@ -219,7 +220,8 @@ class ShardClient(ControlClient):
         receive = inner if type(inner) is Receive else None
         self._seq += 1
         item = encode_item(self._session, self._seq, operation, block)
-        is_keyed, may_wait = type(operation) is Keyed, inner.traits.waits
+        is_keyed = type(operation) is Keyed
+        may_wait = inner.traits.waits
         call = self._calls[self._seq] = _Call(self._seq, operation, item, future, receive, is_keyed, may_wait)
         self._unsent.append(call)
         return call
@@ -316,7 +318,8 @@ class ShardClient(ControlClient):
                 continue
             if parts and size + len(call.item) > FRAME_BYTES_MAX // 2:
                 connection.send(OPERATIONS, *parts)
-                parts, size = [], 0
+                parts = []
+                size = 0
             call.sent_to = leader
             parts.append(call.item)
             size += len(call.item)

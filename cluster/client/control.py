@@ -170,7 +170,8 @@ class ControlClient:
 
     def replica_statuses(self) -> dict[str, NodeStatus]:
         """Return the status of each replica of this shard, and of each that is copying it, by replica name."""
-        report, now_s = self.leader_report(), time.monotonic()
+        report = self.leader_report()
+        now_s = time.monotonic()
         members = self.links.members if report is None else report.members
         return {member.name: member_status(member, self.links, now_s) for member in members}
 
@@ -276,7 +277,8 @@ class ControlClient:
 
     async def key_usage(self, *, timeout_ms: int) -> tuple[dict[str, int], list[str]]:
         """Return the last use of each access key that any replica knows of, and the nodes that could not be asked."""
-        last_ms, missing = dict[str, int](), list[str]()
+        last_ms = dict[str, int]()
+        missing = list[str]()
         for name, response in (await self._request_all(KeyUsageRequest, timeout_ms)).items():
             if isinstance(response, KeyUsageResponse):
                 last_ms |= {key: at_ms for key, at_ms in response.used_ms.items() if at_ms > last_ms.get(key, 0)}

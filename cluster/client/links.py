@@ -98,9 +98,13 @@ class Links:
         replica is lost, and `on_isolated` repeatedly while `is_isolated` is true. `on_report` is called last for every
         report.
         """
-        self._node, self._tls = node, tls
-        self._on_outcomes, self._on_response = on_outcomes, on_response
-        self._on_leader, self._on_own_lost, self._on_isolated = on_leader, on_own_lost, on_isolated
+        self._node = node
+        self._tls = tls
+        self._on_outcomes = on_outcomes
+        self._on_response = on_response
+        self._on_leader = on_leader
+        self._on_own_lost = on_own_lost
+        self._on_isolated = on_isolated
         self._after_report = on_report
         self.shard = 0
         self.cluster = ""
@@ -217,7 +221,8 @@ class Links:
             self._tasks.pop(name).cancel()
             del self._addresses[name], self._links[name]
         for name, address in addresses.items():
-            is_new, self._addresses[name] = name not in self._addresses, address
+            is_new = name not in self._addresses
+            self._addresses[name] = address
             if is_new:
                 self._links[name] = Link()
                 self._tasks[name] = forever(self._keep_connected(name))
@@ -241,7 +246,8 @@ class Links:
 
     async def _dial(self, name: str, address: str) -> str:
         """Open one connection and serve it until it is lost. Return the reason for the failure or loss, if known."""
-        link, lost = self._links[name], asyncio.Event()
+        link = self._links[name]
+        lost = asyncio.Event()
         refused = ""
 
         def on_frame(connection: Connection, kind: int, payload: memoryview) -> None:
@@ -250,7 +256,8 @@ class Links:
                 refused = bytes(payload).decode(errors="replace")
             elif kind == HELLO:
                 connection.introduce(hello_decoder.decode(payload))
-                link.connection, link.address = connection, address
+                link.connection = connection
+                link.address = address
                 self.announcer.connected(connection)
             elif kind == PING:
                 connection.send(PING)
@@ -259,7 +266,8 @@ class Links:
             elif kind == CONTROL_RESPONSE:
                 self._on_response(control_response_decoder.decode(payload))
             elif kind == REPORT:
-                link.report, link.heard_s = report_decoder.decode(payload), time.monotonic()
+                link.report = report_decoder.decode(payload)
+                link.heard_s = time.monotonic()
                 self._on_report(name, link.report)
                 self._after_report(name, link.report)
 

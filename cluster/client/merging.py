@@ -55,7 +55,9 @@ class MergePart:
     __slots__ = ("block", "future", "merged", "messages", "operation", "was_sent")
 
     def __init__(self, operation: Mergeable, block: bytes, future: asyncio.Future[Reply | None]) -> None:
-        self.operation, self.block, self.future = operation, block, future
+        self.operation = operation
+        self.block = block
+        self.future = future
         self.messages = _messages_in(operation)
         self.was_sent = False
         self.merged: Merged | None = None
@@ -77,13 +79,15 @@ class Merged:
     __slots__ = ("_left", "_merge_queue", "block", "operation", "parts", "seq")
 
     def __init__(self, merge_queue: MergeQueue, parts: list[MergePart]) -> None:
-        self._merge_queue, self.parts = merge_queue, parts
+        self._merge_queue = merge_queue
+        self.parts = parts
         self._left = len(parts)
         """Number of requests that are still waiting; 0 once the reply has arrived or all have been abandoned."""
         self.operation, self.block = _merge(parts)
         self.seq = 0
         for part in parts:
-            part.merged, part.was_sent = self, True
+            part.merged = self
+            part.was_sent = True
 
     def abandon_one(self) -> bool:
         """Record that one request was abandoned. Return whether it was the last one waiting."""
@@ -135,7 +139,8 @@ class MergeQueue:
 
     def __init__(self, name: tuple[object, ...], on_change: Callable[[MergeQueue], None]) -> None:
         """`on_change` is called when an operation has finished, so that more can be sent or this object discarded."""
-        self.name, self._update = name, on_change
+        self.name = name
+        self._update = on_change
         self.waiting: deque[MergePart] = deque()
         self.in_flight = 0
 
@@ -147,10 +152,14 @@ class MergeQueue:
     def take(self) -> Iterator[Merged]:
         """Merge and yield the waiting requests that may be sent now."""
         while self.waiting and self.in_flight < IN_FLIGHT_MAX:
-            parts, messages, size, spans = list[MergePart](), 0, 0, set[int]()
+            parts = list[MergePart]()
+            messages = 0
+            size = 0
+            spans = set[int]()
             while self.waiting:
                 part = self.waiting[0]
-                messages, size = messages + part.messages, size + len(part.block)
+                messages = messages + part.messages
+                size = size + len(part.block)
                 if type(part.operation) is Ack:
                     spans |= spans_of(part.operation.claims)
                 if parts and (messages > MERGED_MESSAGES_MAX or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
@@ -300,7 +309,8 @@ def _split_sent(parts: list[MergePart], sent: Sent) -> Iterator[Sent]:
 
 
 def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled]:
-    stale, stale_per_claim = iter(settled.stale), iter(settled.stale_per_claim)
+    stale = iter(settled.stale)
+    stale_per_claim = iter(settled.stale_per_claim)
     for part in parts:
         counts = list(islice(stale_per_claim, len(_claims(part))))
         yield Settled(list(islice(stale, sum(counts))), counts if len(counts) > 1 and any(counts) else [])

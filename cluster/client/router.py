@@ -75,7 +75,9 @@ class ShardRouter:
         The sockets of its other replicas are in the same folder. `certificates` are the node's other certificates,
         whose problems `status` also reports.
         """
-        self.node, self._own, self._tls = node, own, tls
+        self.node = node
+        self._own = own
+        self._tls = tls
         self.shard_0 = self._connect_shard_0()
         """The client for shard 0, and for the control requests that concern the whole cluster."""
         self.announcer = self.shard_0.announcer
@@ -189,7 +191,8 @@ class ShardRouter:
         return ShardClient(self.node, self._own, self._tls, self._on_report, self.submit)
 
     def _connect(self, shard: int) -> DataShardClient:
-        cluster, observe = self.shard_0.links.cluster, self.own_history.on_report
+        cluster = self.shard_0.links.cluster
+        observe = self.own_history.on_report
         return DataShardClient(self.node, shard, cluster, self._tls, self.submit, self.announcer, observe)
 
     def _on_report(self, name: str, report: Report) -> None:
@@ -231,7 +234,8 @@ class ShardRouter:
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
         """Submit an operation to the shard of its names, or to shard 0 if it has none. See `ShardClient.submit`."""
-        began_s, version = time.monotonic(), self.layout.shard_map.version
+        began_s = time.monotonic()
+        version = self.layout.shard_map.version
         if type(operation) is ResumeCluster:
             return await resume_all(self, timeout_ms)
         if self.data_shards:
@@ -250,10 +254,13 @@ class ShardRouter:
         self, operation: Operation, block: bytes, timeout_ms: int, began_s: float, version: int
     ) -> Reply[Any]:
         """Hold an operation until its names have a shard again. A long poll keeps its original deadline."""
-        deadline_s, delay_s = time.monotonic() + timeout_ms / 1000, RETRY_S[0]
+        deadline_s = time.monotonic() + timeout_ms / 1000
+        delay_s = RETRY_S[0]
         while True:
             await self.wait_for_map(version, delay_s)
-            now_s, version, delay_s = time.monotonic(), self.shard_map.version, min(2 * delay_s, RETRY_S[1])
+            now_s = time.monotonic()
+            version = self.shard_map.version
+            delay_s = min(2 * delay_s, RETRY_S[1])
             if now_s >= deadline_s:
                 raise ClusterError("not_done", STILL_MOVING)
             remaining = _with_less_wait(operation, round(1000 * (now_s - began_s)))

@@ -24,7 +24,8 @@ from trimaran.storage.operations.settle import Ack, Claim, Settled, SettleOperat
 
 MARKER = -1
 """The piece number under which the marker is stored."""
-LOCAL_READ_TIMEOUT_MS, READ_TIMEOUT_MS = 1000, 10_000
+LOCAL_READ_TIMEOUT_MS = 1000
+READ_TIMEOUT_MS = 10_000
 
 Submit = Callable[..., Awaitable[Reply[Settled]]]
 """`api.gateway.submit.Submit`, which adds the request's Idempotency-Key, and raises an error for a refusal."""
@@ -34,7 +35,9 @@ class PieceSubmitter:
     """Submits the operations of one request. Only the first counts towards rate quotas."""
 
     def __init__(self, submit: Submit, client: ShardRouter, whole: SettleOperation) -> None:
-        self._submit, self._client, self._whole = submit, client, whole
+        self._submit = submit
+        self._client = client
+        self._whole = whole
         self._is_counted = False
 
     def submit_piece(self, number: int, operation: SettleOperation) -> Awaitable[Reply[Settled]]:
@@ -58,7 +61,8 @@ class PieceSubmitter:
             return earlier
         if may_differ:
             # Release 0.2.0 stores no marker, but only the current split has pieces with the higher numbers.
-            shared, higher = range(len(earlier)), range(len(earlier), len(current))
+            shared = range(len(earlier))
+            higher = range(len(earlier), len(current))
             if await self._is_any_stored(*shared) and not await self._is_any_stored(*higher):
                 return earlier
             await self.submit_piece(MARKER, Ack(self._whole.queue, []))

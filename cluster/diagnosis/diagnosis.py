@@ -41,7 +41,8 @@ class Diagnosis:
     """One gateway's view of the cluster's health. It remembers when each problem began."""
 
     def __init__(self, view: ClusterView, certificates: Sequence[WatchedCertificates]) -> None:
-        self._view, self._certificates = view, certificates
+        self._view = view
+        self._certificates = certificates
         self._findings = FindingTracker()
 
     def status(self) -> Status:
@@ -84,20 +85,24 @@ class Diagnosis:
         return {shard: sorted(nodes - members) for shard, nodes in holders.items() if nodes - members}
 
     def _find_problems(self, status: Status) -> list[Finding]:
-        view, found = self._view, self._find_node_problems(status)
+        view = self._view
+        found = self._find_node_problems(status)
         if view.shard_0.is_removed:  # the members refuse this node, so every shard looks as if it had no leader
             return found
         found += find_shard_problems(status, view.shard_map, self._shard_reports(), self._removed_holders(status))
         if view.is_reading_first_map:
-            what, remedy = f"{view.node}: {READING_MAP}", "Do not stop another node meanwhile."
+            what = f"{view.node}: {READING_MAP}"
+            remedy = "Do not stop another node meanwhile."
             found.append(Finding("node-unfit", "warning", what, remedy, node=view.node))
         return found
 
     def _find_node_problems(self, status: Status) -> list[Finding]:
         """Return the problems of shard 0, and of the nodes' disks, clocks, certificates and seal keys."""
-        view, notices = self._view, self._notices()
+        view = self._view
+        notices = self._notices()
         explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
-        reports, shard = view.shard_0.reports_by_node(), status.shards[0]
+        reports = view.shard_0.reports_by_node()
+        shard = status.shards[0]
         found = find_problems(status.nodes, shard, reports, has_shards=len(status.shards) > 1)
         if view.shard_0.is_removed:
             what = f"{view.node} was removed from the cluster, and refuses all requests"

@@ -26,7 +26,9 @@ LOSS_REMEDY = (
 
 def find_known_damage(status: Status) -> Iterator[Finding]:
     """Yield one finding for the whole cluster, however many shards and replicas are affected."""
-    messages, checks, losses = 0, list[str](), list[str]()
+    messages = 0
+    checks = list[str]()
+    losses = list[str]()
     for shard in status.shards:
         reports = {each.name: each.scrub for each in status.replicas_of(shard.shard) if each.scrub is not None}
         messages += max((report.damaged_messages for report in reports.values()), default=0)

@@ -38,11 +38,14 @@ def find_missing_data(view: ClusterView, node: str) -> list[MissingData]:
 
 
 def _missing_data(view: ClusterView, shard: int, name: str) -> MissingData | None:
-    client, change = view.data_shards[shard], view.shard_map.change
-    reason, last = client.unready_reason(name), view.own_history.latest.get(name)
+    client = view.data_shards[shard]
+    change = view.shard_map.change
+    reason = client.unready_reason(name)
+    last = view.own_history.latest.get(name)
     if reason is None:
         return None
-    has_leader, state = client.leader_report() is not None, last and last.store_state
+    has_leader = client.leader_report() is not None
+    state = last and last.store_state
     is_confirmed = state not in (None, "intact", "behind")
     if is_confirmed or last is None:
         is_missing = True

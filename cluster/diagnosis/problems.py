@@ -66,8 +66,10 @@ class FindingTracker:
         """Set `since_ms` on all current findings. A finding that is absent is forgotten, and starts over if it
         returns.
         """
-        before, now_ms = self._since, self._wall_ms()
-        self._since, dated = {}, []
+        before = self._since
+        now_ms = self._wall_ms()
+        self._since = {}
+        dated = []
         for found in findings:
             # Certificate findings share one code, so key them by their text too.
             key = found.code, found.node, found.what if found.code == "certificate" else ""
@@ -132,7 +134,8 @@ def find_upgrade_notes(status: Status) -> Iterator[Finding]:
 
 
 def _no_leader(outage: Outage, has_shards: bool) -> Finding:
-    remedy, cause = outage.remedy(has_shards=has_shards), outage.cause
+    remedy = outage.remedy(has_shards=has_shards)
+    cause = outage.cause
     if outage.is_majority_lost:
         what = f"{cause}: no leader can be elected, and messages cannot be sent or received"
         return Finding("no-majority", "critical", what, remedy, RECOVER_COMMAND if outage.holders else "")
@@ -163,7 +166,8 @@ def _find_unusable_leader(
 def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
     unreachable = [node for node in nodes if not node.reachable]
     voters = [node for node in nodes if node.role == "voter"]
-    reachable, needed = sum(node.reachable for node in voters), len(voters) // 2 + 1
+    reachable = sum(node.reachable for node in voters)
+    needed = len(voters) // 2 + 1
     if not unreachable or (reachable < needed and shard.trouble is None):
         return  # in the second case the gateway is still connecting, and its replica has a quorum
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"

@@ -39,7 +39,8 @@ def find_shard_problems(
 
     `removed` has, by shard, the nodes that have left the cluster with a replica.
     """
-    running, at_risk = {node.name for node in status.nodes if node.reachable}, list[int]()
+    running = {node.name for node in status.nodes if node.reachable}
+    at_risk = list[int]()
     for shard in status.shards[1:]:
         settled = set(map(node_of, settled_replicas(shard_map, shard.shard)))
         replicas = [each for each in status.replicas_of(shard.shard) if each.name in settled]
@@ -86,7 +87,8 @@ def find_change_notes(shard_map: ShardMap) -> Iterator[Finding]:
 
 def settled_replicas(shard_map: ShardMap, shard: int) -> list[str]:
     """Return a shard's replicas without one that is being added or removed, which is expected to be unready."""
-    change, replicas = shard_map.change, shard_map.shards[shard].replicas
+    change = shard_map.change
+    replicas = shard_map.shards[shard].replicas
     if change is None or (change.task.shard, change.phase) != (shard, "decided"):
         return list(replicas)
     return [name for name in replicas if node_of(name) != change.task.leaving]
@@ -104,7 +106,8 @@ def _unavailable(outage: Outage, running: set[str], is_directory_up: bool) -> Fi
 
 
 def _find_unready(shard: ShardStatus, replica: NodeStatus) -> Iterator[Finding]:
-    node, behind = replica.name, 0 if replica.held_index is None else shard.commit_index - replica.held_index
+    node = replica.name
+    behind = 0 if replica.held_index is None else shard.commit_index - replica.held_index
     if not replica.reachable:
         state = "unreachable"
         remedy = f"Check the log of {node}, and that the other nodes can reach its shard ports."

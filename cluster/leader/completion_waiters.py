@@ -38,7 +38,8 @@ class CompletionWaiters:
 
     def park(self, request: GatewayRequest, message_id: int) -> None:
         """Make a request wait for a message. It is tied to the id, because another message may reuse the key."""
-        request_id, message = (request.session, request.seq), (request.operation.resource_names[0], message_id)
+        request_id = (request.session, request.seq)
+        message = (request.operation.resource_names[0], message_id)
         if isinstance(request.operation, AwaitCompletion):
             request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
         self.cancel(*request_id)  # a gateway resends the request after it has reconnected

@@ -77,7 +77,8 @@ class CostlyRequests:
         while self._lines:
             name, line = next(iter(self._lines.items()))
             request, cost = line[0]
-            cost_left, bytes_left = cost_left - cost, bytes_left - len(request.raw)
+            cost_left = cost_left - cost
+            bytes_left = bytes_left - len(request.raw)
             if (entry and bytes_left < 0) or (not is_first and cost_left < 0):
                 break
             is_first = False

@@ -236,7 +236,9 @@ def _unwrap(term: str, cycle: _Cycle) -> str:
     found = _RANGE.fullmatch(term)
     if found is None:
         return term
-    first, last, step = cycle.value(found[1]), cycle.value(found[2]), int(found[3] or 1)
+    first = cycle.value(found[1])
+    last = cycle.value(found[2])
+    step = int(found[3] or 1)
     if first is None or last is None or first <= last:
         return term
     values = range(first, last + cycle.length + 1, step)

@@ -118,8 +118,11 @@ class ClusterDiskSpace:
 
     def start_term(self, connected: Collection[str], now_s: float) -> None:
         """Forget the reports from an earlier term as leader, and expect new ones from the `connected` peers."""
-        self._peers, self._recovered_s, self.full_peers = {}, {}, frozenset()
-        self._expected, self._elected_s = set(connected), now_s
+        self._peers = {}
+        self._recovered_s = {}
+        self.full_peers = frozenset()
+        self._expected = set(connected)
+        self._elected_s = now_s
 
     def update_peer(self, node: str, has_space: bool, now_s: float) -> None:
         """Record whether a peer has enough free space."""

@@ -134,7 +134,8 @@ class Dispatcher:
 
     def waiting(self, queue: str, now_s: float) -> WaitingList:
         """Summarize a queue's waiting receives by consumer."""
-        lines, consumers = self._lines.get(queue, {}).values(), dict[str, WaitingConsumer]()
+        lines = self._lines.get(queue, {}).values()
+        consumers = dict[str, WaitingConsumer]()
         for request in islice(chain.from_iterable(lines), WAITING_LOOKED_AT):
             receive = request.receive
             assert receive is not None, "only receives wait"
@@ -171,7 +172,8 @@ class Dispatcher:
 
         If `consumer` is given, only that consumer's receives are woken. At most `limit` receives are returned.
         """
-        line, woken = self._lines.get(queue, {}).get(filter_id), list[GatewayRequest]()
+        line = self._lines.get(queue, {}).get(filter_id)
+        woken = list[GatewayRequest]()
         while line and len(woken) < limit and self.available(queue, ready, filter_id) > 0:
             request = next(
                 (r for r in line if not consumer or (r.receive is not None and r.receive.consumer == consumer)), None

@@ -27,7 +27,8 @@ class Indexing:
     """Finds and proposes indexing steps. One step is in flight at a time."""
 
     def __init__(self, state: State, matching: Matching) -> None:
-        self._state, self._matching = state, matching
+        self._state = state
+        self._matching = matching
         self._indexer = Indexer(state)
         self._found: StepIndexing | None = None
         self._is_in_flight = False

@@ -30,7 +30,8 @@ class Holds:
     """The holds on one replica, at most one for each backup process."""
 
     def __init__(self, engine: Engine, monotonic: Callable[[], float]) -> None:
-        self._engine, self._monotonic = engine, monotonic
+        self._engine = engine
+        self._monotonic = monotonic
         self._holds: dict[str, _Hold] = {}
         self.until_s = -inf
         """Monotonic time before which no operation may be proposed."""
@@ -59,7 +60,8 @@ class Holds:
 
         Return None while that is not known yet.
         """
-        engine, hold = self._engine, self._holds.get(owner)
+        engine = self._engine
+        hold = self._holds.get(owner)
         if hold is None or hold.released_s >= hold.until_s or not engine.is_leader or engine.current_term != hold.term:
             return False
         return True if engine.confirmed_since() > hold.released_s and engine.applied_index >= hold.index else None

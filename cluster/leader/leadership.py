@@ -98,11 +98,17 @@ class Leadership:
         is_announced: Callable[[Consumer], bool],
     ) -> None:
         """`check_level` returns the outcome of a request that the cluster's level decides on its own, or None."""
-        self._check_level, self._is_announced = check_level, is_announced
+        self._check_level = check_level
+        self._is_announced = is_announced
         self.term = engine.current_term
-        self._engine, self._store, self._clock = engine, store, clock
-        self._outbox, self._disk_space = outbox, disk_space
-        self._monotonic, self._metrics, self._tuning = monotonic, metrics, tuning
+        self._engine = engine
+        self._store = store
+        self._clock = clock
+        self._outbox = outbox
+        self._disk_space = disk_space
+        self._monotonic = monotonic
+        self._metrics = metrics
+        self._tuning = tuning
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
         self._costly = CostlyRequests()
@@ -240,7 +246,8 @@ class Leadership:
                 self._outbox.reply(request, Refused(STORE_FULL, self._disk_space.reserve_bytes))
                 continue
             if is_full and (stripped := without_notes(request.operation)) is not request.operation:
-                request.operation, request.raw = stripped, encode_item(request.session, request.seq, stripped)
+                request.operation = stripped
+                request.raw = encode_item(request.session, request.seq, stripped)
             receive = request.receive
             if receive is not None and self.receives.is_set_aside(request):
                 continue
@@ -324,7 +331,8 @@ class Leadership:
             if request is None:
                 self._scheduled_work.done(applied.item.operation)
                 continue
-            receive, outcome = request.receive, applied.outcome
+            receive = request.receive
+            outcome = applied.outcome
             if request.origin is not None and type(outcome) is Refused and outcome.code == refusals.TARGETS_CHANGED:
                 self._router.submit(request.origin)
                 continue
@@ -359,7 +367,8 @@ class Leadership:
 
     def _answer(self, request: GatewayRequest) -> bool:
         """Answer a read from the applied state. Return False if it must wait longer."""
-        receive, operation = request.receive, request.operation
+        receive = request.receive
+        operation = request.operation
         if (decided := self._check_level(operation)) is not None:
             self._outbox.reply(request, decided)
         elif receive is not None and self._has_moved(receive.queue):

@@ -101,7 +101,8 @@ class Matching:
     def _turn(self, lines: dict[str, deque[_Job]], steps_max: int) -> int:
         """Give the first of these lines its turn. Return the number of steps that it used."""
         line = next(iter(lines))
-        waiting, steps = lines.pop(line), min(steps_max, MATCHING_STEPS_MAX // TURNS)
+        waiting = lines.pop(line)
+        steps = min(steps_max, MATCHING_STEPS_MAX // TURNS)
         self.budget.left = steps
         while waiting:
             try:

@@ -29,7 +29,8 @@ class MemberChanges:
 
     def __init__(self, engine: Engine, is_new: Callable[[], bool] = lambda: False) -> None:
         """`is_new` says whether this leader was elected so recently that healthy voters may not have responded yet."""
-        self._engine, self._is_new = engine, is_new
+        self._engine = engine
+        self._is_new = is_new
         self._queue: deque[_QueuedChange] = deque()
 
     def add(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> None:
@@ -51,7 +52,8 @@ class MemberChanges:
         return responses
 
     def _advance(self, change: _QueuedChange) -> MemberChangeResponse | None:
-        engine, number = self._engine, change.request.number
+        engine = self._engine
+        number = change.request.number
         if change.index:
             return MemberChangeResponse(number) if engine.applied_index >= change.index else None
         try:

@@ -27,7 +27,9 @@ class Outbox:
         """`post` sends a message to a replica. `answer` sends a gateway a frame of outcomes, and `answer_change` the
         result of a membership change.
         """
-        self._post, self._answer, self._answer_change = post, answer, answer_change
+        self._post = post
+        self._answer = answer
+        self._answer_change = answer_change
         self._messages: list[tuple[str, Message]] = []
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
         self._changes: list[tuple[object, MemberChangeResponse]] = []
@@ -82,7 +84,8 @@ class Outbox:
                 item_bytes = sum(map(len, item))
                 if frame and size + item_bytes > FRAME_BYTES_MAX // 2:
                     self._answer(gateway, frame)
-                    frame, size = [], 0
+                    frame = []
+                    size = 0
                 frame.extend(item)
                 size += item_bytes
             self._answer(gateway, frame)

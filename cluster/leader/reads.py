@@ -31,7 +31,10 @@ class Reads:
         answer: Callable[[GatewayRequest], bool],
     ) -> None:
         """`answer(request)` is called when a request may be answered. It returns False to keep the request waiting."""
-        self._engine, self._outbox, self._monotonic, self._answer = engine, outbox, monotonic, answer
+        self._engine = engine
+        self._outbox = outbox
+        self._monotonic = monotonic
+        self._answer = answer
         self._waiting: dict[tuple[int, int], GatewayRequest] = {}
         """Requests by (session, seq), because thousands may be cancelled at the same time."""
         self._is_deferred = False
@@ -58,10 +61,12 @@ class Reads:
 
     def answer(self) -> None:
         """Answer the reads that are ready, and request a leadership confirmation for the others."""
-        self._is_deferred, self._awaited_s = False, inf
+        self._is_deferred = False
+        self._awaited_s = inf
         if not self._waiting:
             return
-        confirmed_s, applied_index = self._engine.confirmed_since(), self._engine.applied_index
+        confirmed_s = self._engine.confirmed_since()
+        applied_index = self._engine.applied_index
         deadline_s = self._monotonic() + TICK_S
         bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._outbox.answer_bytes + TICK_BYTES_MAX)
         requests, self._waiting = self._waiting, {}

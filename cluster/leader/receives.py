@@ -53,7 +53,10 @@ class Receives:
         indexing: Indexing,
         is_subscribed: Callable[[Consumer], bool],
     ) -> None:
-        self._state, self._clock, self._monotonic, self._indexing = state, clock, monotonic, indexing
+        self._state = state
+        self._clock = clock
+        self._monotonic = monotonic
+        self._indexing = indexing
         self._is_subscribed = is_subscribed
         self.dispatcher = Dispatcher()
         self._responsive: set[object] = set()
@@ -183,7 +186,8 @@ class Receives:
 
         A subscription's receive asks for more than `WAIT_MS_MAX`. It gets that in steps, while waiting on is harmless.
         """
-        timed_out, is_idle = list[GatewayRequest](), dict[str, bool]()
+        timed_out = list[GatewayRequest]()
+        is_idle = dict[str, bool]()
         step_end_s = floor(now_s + WAIT_MS_MAX / 1000)  # steps that end together share a tick
         for request in self.dispatcher.pop_timed_out(now_s):
             receive = request.receive

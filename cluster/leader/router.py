@@ -35,7 +35,8 @@ class Router:
     """Fills in the targets of publishes."""
 
     def __init__(self, state: State, matching: Matching) -> None:
-        self._state, self._matching = state, matching
+        self._state = state
+        self._matching = matching
         self._tables: dict[int, SubscriptionTable] = {}
         """Compiled subscriptions by topic number, least recently used first."""
         self._bytes = 0

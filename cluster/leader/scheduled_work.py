@@ -36,7 +36,10 @@ class ScheduledWork:
     """Tracks which scheduled work of one leader is due, and which is in flight."""
 
     def __init__(self, state: State, occurrences: Occurrences, indexing: Indexing, matching: Matching) -> None:
-        self._state, self._occurrences, self._indexing, self._matching = state, occurrences, indexing, matching
+        self._state = state
+        self._occurrences = occurrences
+        self._indexing = indexing
+        self._matching = matching
         self._running_timers = self._redriving = False
         self._step: StepRedrive | None = None
         """The next redrive step, once the search has found it."""
@@ -100,7 +103,8 @@ class ScheduledWork:
         items.extend(self._occurrences.due(now_ms, trouble))
         if self._step is not None:
             items.append(encode_item(0, 0, self._step))
-            self._step, self._redriving = None, True
+            self._step = None
+            self._redriving = True
         items.extend(self._indexing.take_step())
         return items
 

@@ -41,7 +41,9 @@ class Occurrences:
     """Proposes the due occurrences of the schedules in `state`."""
 
     def __init__(self, state: State, router: Router, matching: Matching) -> None:
-        self._state, self._router, self._matching = state, router, matching
+        self._state = state
+        self._router = router
+        self._matching = matching
         self._is_in_flight = False
         self._routing: set[str] = set()
         """Names of the schedules whose publish is being routed, or is routed and not yet proposed."""
@@ -60,7 +62,8 @@ class Occurrences:
             return []
         items: list[bytes] = []
         date_ms = now_ms + read_calendar(self._state).offset_ms
-        steps_left, bytes_left = _STEPS_MAX, _BYTES_MAX
+        steps_left = _STEPS_MAX
+        bytes_left = _BYTES_MAX
         routing = set(self._routing)
         while self._routed and bytes_left > 0:
             name, item = self._routed.popleft()
@@ -101,7 +104,9 @@ class Occurrences:
 
 def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSchedule, int]:
     """Return the operation for a schedule that is due at the date `now_ms`, and the number of computed fire times."""
-    name, version, due_ms = schedule.name, schedule.version, schedule.next_ms
+    name = schedule.name
+    version = schedule.version
+    due_ms = schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
     except ScheduleError as error:  # the node that accepted it may have other time zones or another parser

@@ -27,7 +27,8 @@ class WallClocks:
     """The wall clocks as the leader `name` knows them in one term."""
 
     def __init__(self, name: str, clock: ClusterClock) -> None:
-        self._name, self._clock = name, clock
+        self._name = name
+        self._clock = clock
         self._offsets_ms: dict[str, tuple[int, int]] = {}
         """The least and the most by which each wall clock is ahead of cluster time."""
         self._compared_s = clock.uptime_s()

@@ -30,7 +30,8 @@ class Connection(asyncio.Protocol):
     def __init__(
         self, on_frame: Callable[[Connection, int, memoryview], None], on_lost: Callable[[Connection], None]
     ) -> None:
-        self.on_frame, self._on_lost = on_frame, on_lost
+        self.on_frame = on_frame
+        self._on_lost = on_lost
         self._buffer = bytearray()
         self._closing = self._is_lost = False
         self.transport: asyncio.Transport | None = None
@@ -72,7 +73,8 @@ class Connection(asyncio.Protocol):
     def refuse(self, cause: str, kind: int = REFUSED) -> None:
         """Send the reason for a refusal and close the connection. The kind `REMOVED` marks a permanent refusal."""
         self.send(kind, cause.encode())
-        self.cause, self._closing = cause, True
+        self.cause = cause
+        self._closing = True
         if self.transport is not None:
             self.transport.close()
 
@@ -87,7 +89,8 @@ class Connection(asyncio.Protocol):
                 return
             data = bytes(self._buffer)
             self._buffer.clear()
-        view, position = memoryview(data), 0
+        view = memoryview(data)
+        position = 0
         while len(view) - position >= HEADER.size:
             size, kind = HEADER.unpack_from(view, position)
             if self.peer is None and kind not in (HELLO, REFUSED, REMOVED):
@@ -120,7 +123,8 @@ class Connection(asyncio.Protocol):
         """Record the cause, and notify the owner, once."""
         if self._is_lost:
             return
-        self.transport, self._is_lost = None, True
+        self.transport = None
+        self._is_lost = True
         self._buffer.clear()
         self.cause = self.cause or (describe_error(error) if error is not None else "")
         self.decided.set()

@@ -65,7 +65,8 @@ class LeaderProbe:
         on_unreachable: Callable[[str], None],
     ) -> None:
         """`connections(name)` returns the inbound and the outbound connection of a replica, if both are open."""
-        self._connections, self._on_unreachable = connections, on_unreachable
+        self._connections = connections
+        self._on_unreachable = on_unreachable
         # The wait and the pings each take a quarter of the election timeout, so that one setting adjusts all three.
         self._late_s = max(tuning.election_min_s / 4, 1.5 * tuning.heartbeat_s)
         self._interval_s = max(tuning.election_min_s / 4 / PINGS, INTERVAL_MIN_S)
@@ -77,7 +78,8 @@ class LeaderProbe:
 
     def heard(self, leader: str) -> None:
         """Record that entries or a heartbeat have arrived from `leader`."""
-        self._leader, self._pings = leader, 0
+        self._leader = leader
+        self._pings = 0
         if (now_s := time.monotonic()) - self._restarted_s >= self._interval_s:  # cheaper than a timer for each entry
             self._restarted_s = now_s
             self._check_after(self._late_s)

@@ -66,10 +66,15 @@ class Peers:
         `silence_s` raises `SILENCE_S`. Without it, a stall that is too short for an election would fail requests.
         `allowance_s` returns how much longer replicas may be silent at present, because their syncs are slow.
         """
-        self._hello, self._welcome, self._removed = hello, welcome, removed
-        self._connected, self._disconnected, self._tls = connected, disconnected, tls
+        self._hello = hello
+        self._welcome = welcome
+        self._removed = removed
+        self._connected = connected
+        self._disconnected = disconnected
+        self._tls = tls
         self._locate = locate
-        self._silence_s, self._allowance_s = max(SILENCE_S, silence_s), allowance_s
+        self._silence_s = max(SILENCE_S, silence_s)
+        self._allowance_s = allowance_s
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._unknown_members: set[str] = set()
         self._dialled: dict[str, Connection] = {}
@@ -156,7 +161,8 @@ class Peers:
 
     def connections(self, node: str) -> tuple[Connection, Connection] | None:
         """Return the inbound and the outbound connection of `node`, if both are open."""
-        inbound, outbound = self._inbound.get(node), self._dialled.get(node)
+        inbound = self._inbound.get(node)
+        outbound = self._dialled.get(node)
         return None if inbound is None or outbound is None else (inbound, outbound)
 
     def reached(self) -> list[str]:
@@ -267,7 +273,8 @@ class Peers:
                 connection.close()
         if cause or connection.peer is None:
             return cause
-        self._dialled[name], self._used[name] = connection, address
+        self._dialled[name] = connection
+        self._used[name] = address
         _log.info("replica connected", peer=name)
         self._connected(connection.peer)
         try:

@@ -37,7 +37,10 @@ async def keep_dialling(
     address fails for a new reason. Setting `sooner` cuts the current delay short.
     """
     first_s, longest_s = sockets.REDIAL_S
-    pause_s, last_causes, turn, sooner = first_s, dict[str, str](), 0, sooner or asyncio.Event()
+    pause_s = first_s
+    last_causes = dict[str, str]()
+    turn = 0
+    sooner = sooner or asyncio.Event()
     quiet_until_s = time.monotonic() + (QUIET_S if shard_of(name) or shard_of(hello().name) else 0.0)
     while True:
         addresses = places()

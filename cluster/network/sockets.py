@@ -110,7 +110,8 @@ async def _resolve(host: str, port: int) -> list[str]:
 async def _connect(connection: Connection, host: str, port: int, name: str, tls: Tls | None) -> None:
     options: dict[str, Any] = {}
     if tls is not None:
-        connection.needs_certificate, connection.expects = True, node_of(name)
+        connection.needs_certificate = True
+        connection.expects = node_of(name)
         options = {
             "ssl": tls.client_context(),
             "server_hostname": node_of(name),
@@ -216,7 +217,8 @@ class ShardListener(Listener):
 
     def __init__(self, make: Callable[[], Connection], tls: Tls | None = None) -> None:
         super().__init__(UNIDENTIFIED_MAX)
-        self._make, self._tls = make, tls
+        self._make = make
+        self._tls = tls
         self._refusals = RateLimitedWarning("connections refused")
 
     def listen_unix(self, path: str) -> None:
@@ -238,8 +240,10 @@ class ShardListener(Listener):
 
     async def _identify(self, accepted: socket.socket, address: str) -> None:
         """Wait until the peer's hello is accepted or the connection ends."""
-        connection, cause = self._make(), ""
-        loop, options = asyncio.get_running_loop(), dict[str, Any]()
+        connection = self._make()
+        cause = ""
+        loop = asyncio.get_running_loop()
+        options = dict[str, Any]()
         if self._tls is not None:
             connection.needs_certificate = True
             options = {"ssl": self._tls.server_context(), "ssl_handshake_timeout": HELLO_TIMEOUT_S}

@@ -67,10 +67,13 @@ class WatchedCertificates(ABC):
 
     def __init__(self, paths: Sequence[str], remedy: str, wall_s: Callable[[], float]) -> None:
         """`paths` starts with the certificate and its key. `remedy` tells the operator how to renew them."""
-        self._paths, self.remedy, self._wall_s = paths, remedy, wall_s
+        self._paths = paths
+        self.remedy = remedy
+        self._wall_s = wall_s
         self._reminded_s: float | None = None
         self._cause = ""
-        self._seen, self._tried_s = self._state(), wall_s()
+        self._seen = self._state()
+        self._tried_s = wall_s()
         self.expires_s = self._load()
         self._check_key()
 
@@ -84,7 +87,8 @@ class WatchedCertificates(ABC):
         has_changed = seen != self._seen
         # Rejected files can become usable without a change: their validity begins, or their owner is corrected.
         if has_changed or (self._cause and abs(self._wall_s() - self._tried_s) >= REFRESH_S):
-            self._seen, self._tried_s = seen, self._wall_s()
+            self._seen = seen
+            self._tried_s = self._wall_s()
             try:
                 self.expires_s = self._load()
             except TlsError as error:
@@ -92,7 +96,8 @@ class WatchedCertificates(ABC):
                     _log.error("new certificates cannot be used, the old ones stay in use", cause=str(error))
                 self._cause = str(error)
             else:
-                self._reminded_s, self._cause = None, ""
+                self._reminded_s = None
+                self._cause = ""
                 _log.info("certificates reloaded", cert=self._paths[0], expires=_date(self.expires_s))
                 self._check_key()
         self._remind()
@@ -106,7 +111,8 @@ class WatchedCertificates(ABC):
     def warnings(self) -> list[str]:
         """Return warnings about unusable files and about the certificate's expiry, if there are any."""
         found = [f"new certificates cannot be used, the old ones stay in use: {self._cause}"] if self._cause else []
-        left_s, when = self.expires_s - self._wall_s(), _date(self.expires_s)
+        left_s = self.expires_s - self._wall_s()
+        when = _date(self.expires_s)
         if left_s <= 0:
             found.append(f"the certificate {self._paths[0]} has expired on {when}: {self.expired}")
         elif left_s <= EXPIRES_SOON_S:
@@ -148,7 +154,8 @@ class Tls(WatchedCertificates):
     expired = "this node cannot open new connections to other nodes"
 
     def __init__(self, files: TlsFiles, node: str, wall_s: Callable[[], float] = time.time) -> None:
-        self._files, self._node = files, node
+        self._files = files
+        self._node = node
         super().__init__((files.cert, files.key, files.ca), f"trimaran certs issue {node} --replace", wall_s)
 
     def _load(self) -> float:
@@ -198,7 +205,8 @@ def describe_error(error: BaseException) -> str:
 
 
 def _load(files: TlsFiles, node: str) -> _Loaded:
-    server_context, client_context = _context(ssl.PROTOCOL_TLS_SERVER, files), _context(ssl.PROTOCOL_TLS_CLIENT, files)
+    server_context = _context(ssl.PROTOCOL_TLS_SERVER, files)
+    client_context = _context(ssl.PROTOCOL_TLS_CLIENT, files)
     # Disable session tickets: a resumed session skips the check of a certificate that may no longer be valid.
     server_context.num_tickets = 0
     certificate = _self_test(server_context, client_context, files)
@@ -271,7 +279,8 @@ def _self_test(server_context: ssl.SSLContext, client_context: ssl.SSLContext, f
 
     Return the certificate as decoded by `ssl`.
     """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     server = server_context.wrap_bio(to_server, to_client, server_side=True)
     client = client_context.wrap_bio(to_client, to_server)
     try:

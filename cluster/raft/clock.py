@@ -43,7 +43,9 @@ class ClusterClock:
         self, uptime_s: Callable[[], float], *, boot_id: str = "", is_synchronized: Callable[[], bool] = lambda: False
     ) -> None:
         """`uptime_s` is the boot clock, which keeps counting while the machine is suspended."""
-        self.uptime_s, self._boot_id, self.is_synchronized = uptime_s, boot_id, is_synchronized
+        self.uptime_s = uptime_s
+        self._boot_id = boot_id
+        self.is_synchronized = is_synchronized
         self.boot_offset_ms = 0.0
         self.anchored = False
         """Whether cluster time is known here."""
@@ -55,7 +57,8 @@ class ClusterClock:
     def set(self, now_ms: int) -> None:
         """Adopt a timestamp. 0 means unknown and is ignored."""
         if now_ms:
-            self.boot_offset_ms, self.anchored = self.uptime_s() * 1000 - now_ms, True
+            self.boot_offset_ms = self.uptime_s() * 1000 - now_ms
+            self.anchored = True
 
     def slew(self, ahead_ms: float, passed_s: float) -> None:
         """Move towards a time that is `ahead_ms` away, as far as `SLEW` allows in `passed_s`."""

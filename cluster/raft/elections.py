@@ -44,9 +44,16 @@ class Elections:
         was_torn: bool,
     ) -> None:
         """Start the election timer. `was_torn`: the store dropped a torn write when it was opened."""
-        self._name, self._host, self._connected = context.name, context.host, context.connected
-        self._monotonic, self._tuning, self._timeouts = context.monotonic, context.tuning, timeouts
-        self._core, self._journal, self._trust, self._enrollment = core, journal, trust, enrollment
+        self._name = context.name
+        self._host = context.host
+        self._connected = context.connected
+        self._monotonic = context.monotonic
+        self._tuning = context.tuning
+        self._timeouts = timeouts
+        self._core = core
+        self._journal = journal
+        self._trust = trust
+        self._enrollment = enrollment
         self.steps: Counter[str] = Counter()
         """How often this replica has requested pre-votes ("asked"), "campaigned" and "won"."""
         self.was_forced = False
@@ -56,7 +63,8 @@ class Elections:
         """The peers that granted the current pre-vote round. None if no round is open."""
         self._votes: set[str] = set()
         """The voters whose votes have arrived in the current round of the campaign."""
-        self._vote_round, self._votes_until_s = 0, -inf
+        self._vote_round = 0
+        self._votes_until_s = -inf
         self._requested_round = 0
         """The round of the vote request that is being handled."""
         self._is_storing_vote = False
@@ -142,7 +150,8 @@ class Elections:
     def should_campaign(self) -> bool:
         """Return whether to start a term now. Runs a pre-vote first, unless the leader is handing over."""
         core = self._core
-        now_s, forced = self._monotonic(), core.is_handover_target
+        now_s = self._monotonic()
+        forced = core.is_handover_target
         if now_s - self._leader_contact_s > FORGET_LEADER_TIMEOUTS * self._tuning.election_max_s:
             core.leader = None
         if self._enrollment.is_removed or self._name not in core.voters or not self._trust.may_vote():
@@ -151,7 +160,9 @@ class Elections:
             return False
         if forced or core.is_majority({self._name, *(self._pre_votes or ())}):
             self.was_forced = forced
-            self._pre_votes, self._votes, self._vote_round = None, set(), 0
+            self._pre_votes = None
+            self._votes = set()
+            self._vote_round = 0
             self._enrollment.join(None)
             self._trust.voted()
             self.steps["campaigned"] += 1
@@ -183,12 +194,15 @@ class Elections:
 
     def on_vote(self, voter: str, message: Vote) -> None:
         """Pass the votes of one round to PySyncObj once they are a majority. A late vote starts another round."""
-        core, now_s = self._core, self._monotonic()
+        core = self._core
+        now_s = self._monotonic()
         if message.term != core.current_term or voter not in core.voters or not core.is_candidate:
             return
         # By the time a late vote arrives, the voter may have lost its disk and forgotten it (`cluster.raft.trust`).
         if now_s > self._votes_until_s:
-            self._pre_votes, self._votes, self._vote_round = None, set(), self._vote_round + 1
+            self._pre_votes = None
+            self._votes = set()
+            self._vote_round = self._vote_round + 1
             core.election_deadline_s = now_s + self._timeouts.candidacy_s()
             for name in sorted(self._connected & core.voters):
                 self.send_vote_request(name, message.term, self._journal.last_index, self._journal.last_term)
@@ -205,7 +219,8 @@ class Elections:
 
     def on_pre_vote(self, candidate: str, message: PreVote) -> None:
         """Grant the pre-vote if the candidate's log is up to date and there is no live leader."""
-        now_s, term = self._monotonic(), self._core.current_term
+        now_s = self._monotonic()
+        term = self._core.current_term
         theirs = (message.last_term, message.last_index)
         ours = (self._journal.last_term, self._journal.last_index)
         # Two replicas that poll each other at the same time would both succeed and split the vote: break the tie.
@@ -226,11 +241,13 @@ class Elections:
 
     def on_request_vote(self, candidate: str, message: RequestVote) -> None:
         """Pass a vote request to PySyncObj, unless this replica may not vote or the request would disrupt a leader."""
-        core, self._requested_round = self._core, message.round
+        core = self._core
+        self._requested_round = message.round
         if not (self._trust.may_vote() and (message.forced or self._accepts_election(self._monotonic()))):
             return
         if message.term == core.current_term and core.voted_for == candidate:
-            self._pre_votes, core.election_deadline_s = None, self._monotonic() + self._timeouts.election_s()
+            self._pre_votes = None
+            core.election_deadline_s = self._monotonic() + self._timeouts.election_s()
             self._host.send(candidate, Vote(message.term, message.round, self._syncs.last_us))
         else:
             core.on_vote_request(candidate, message.term, message.last_index, message.last_term)

@@ -87,7 +87,9 @@ class Engine:
         founders = configured(members, adopted.decode() if adopted is not None else cluster)
         if name not in founders.voters:
             raise ValueError(f"{name} is not among the members {', '.join(founders.voters)}")
-        self.name, self._host, self._monotonic = name, host, monotonic
+        self.name = name
+        self._host = host
+        self._monotonic = monotonic
         self.is_low_on_space = False
         """Set by the host when disk space is too low to retain entries for disconnected members."""
         self.backup_floors: list[int] = []
@@ -227,7 +229,8 @@ class Engine:
 
     def tick(self) -> None:
         """Campaign, commit, apply, compact and transfer snapshots, as due. Errors from `Host.apply` propagate."""
-        core, leader = self._core, self._leader
+        core = self._core
+        leader = self._leader
         self._enrollment.flush()
         leader.hand_over_if_slow()
         leader.advance_handover()
@@ -257,8 +260,10 @@ class Engine:
 
     def synced(self, commit_s: float = 0.0) -> None:
         """Count a commit that took `commit_s` as durable. Raises `SnapshotInstalledError` after an install."""
-        journal, now_s = self._journal, self._monotonic()
-        has_entries, is_slow = journal.last_index != journal.durable_index, commit_s >= SLOW_S
+        journal = self._journal
+        now_s = self._monotonic()
+        has_entries = journal.last_index != journal.durable_index
+        is_slow = commit_s >= SLOW_S
         if has_entries or is_slow:
             self.syncs.observe(commit_s, now_s, has_entries=has_entries)
         if is_slow:
@@ -272,7 +277,8 @@ class Engine:
 
     def next_wakeup(self) -> float:
         """Return the monotonic time at which `tick` must run even if no message arrives."""
-        core, log = self._core, self._log
+        core = self._core
+        log = self._log
         if log.commit_index > log.applied_index or core.can_commit() or self._leader.handover.is_new:
             return self._monotonic()
         if core.is_leader:

@@ -28,7 +28,10 @@ class Enrollment:
 
     def __init__(self, store: Store, host: Host, trust: Trust, memberships: Memberships, rng: random.Random) -> None:
         """Load the identity, and give a new store its ID. Requires an open transaction."""
-        self._store, self._host, self._trust, self._memberships = store, host, trust, memberships
+        self._store = store
+        self._host = host
+        self._trust = trust
+        self._memberships = memberships
         self.data_id = (store.meta(_DATA_META) or rng.getrandbits(64).to_bytes(8)).hex()
         store.set_meta(_DATA_META, bytes.fromhex(self.data_id))
         self._has_adopted = store.meta(ADOPTED_META) is not None

@@ -36,4 +36,6 @@ class EntryAssembler:
 
     def reset(self) -> None:
         """Discard the collected parts, for example because the leader or the connection has changed."""
-        self._entry, self._data, self._end = (0, 0), [], 0
+        self._entry = (0, 0)
+        self._data = []
+        self._end = 0

@@ -36,10 +36,18 @@ class FollowerRole:
         elections: Elections,
         snapshots: SnapshotReceiver,
     ) -> None:
-        self._name, self._host, self._monotonic = context.name, context.host, context.monotonic
-        self._core, self._log, self._journal = core, log, log.journal
-        self._trust, self._enrollment, self._elections, self._snapshots = trust, enrollment, elections, snapshots
-        self._syncs, self._assembler = context.syncs, EntryAssembler()
+        self._name = context.name
+        self._host = context.host
+        self._monotonic = context.monotonic
+        self._core = core
+        self._log = log
+        self._journal = log.journal
+        self._trust = trust
+        self._enrollment = enrollment
+        self._elections = elections
+        self._snapshots = snapshots
+        self._syncs = context.syncs
+        self._assembler = EntryAssembler()
 
     # --- messages that need less than a full tick ---------------------------------------------------------------------
 
@@ -84,11 +92,13 @@ class FollowerRole:
             self._respond(node, message, ok=False)
             return
         self._append_entries(prev_index + 1, message.entries)
-        verified_index, part_end = prev_index + len(message.entries), 0
+        verified_index = prev_index + len(message.entries)
+        part_end = 0
         if message.part is not None:
             verified_index, part_end = self._append_part(prev_index + 1, message.part)
         if self._log.is_fenced and verified_index >= self._journal.last_index:
-            verified_index, part_end = self._journal.last_index, 0
+            verified_index = self._journal.last_index
+            part_end = 0
         if verified_index:
             self._snapshots.stop()
         self._log.advance_commit(message.commit_index, verified_index)
@@ -108,7 +118,8 @@ class FollowerRole:
 
     def _append_entries(self, index: int, entries: list[tuple[int, bytes]]) -> None:
         """Append the entries that are new, starting at `index`. Truncate only at an entry whose term differs."""
-        log, journal = self._log, self._journal
+        log = self._log
+        journal = self._journal
         for term, payload in entries:
             if index <= journal.last_index and log.lacks(index, term):
                 self._truncate(index)
@@ -165,7 +176,8 @@ class FollowerRole:
         """
         if message.term < self._core.current_term or not self._trust.is_trusted:
             return
-        index, term = message.index, message.index_term
+        index = message.index
+        term = message.index_term
         if index > self._journal.last_index or (term is not None and self._log.lacks(index, term)):
             self._follow(node, message.term)
             self._trust.lost()

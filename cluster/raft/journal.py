@@ -118,7 +118,8 @@ class Journal:
     def append(self, index: int, term: int, payload: bytes) -> None:
         """Append an entry. `index` must be `last_index + 1`."""
         self._store.append(index, term, payload)
-        self.last_index, self.last_term = index, term
+        self.last_index = index
+        self.last_term = term
         self._cache[index] = LogEntry(index, term, payload)
         self._cached_bytes += len(payload)
         self.appended_bytes += len(payload)
@@ -172,7 +173,8 @@ class Journal:
 
     def set_applied(self, index: int, term: int) -> None:
         """Record that all entries up to `index` are applied."""
-        self.applied_index, self.applied_term = index, term
+        self.applied_index = index
+        self.applied_term = term
         self._store.set_applied(index, term)
 
     def synced(self) -> None:

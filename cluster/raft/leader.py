@@ -37,10 +37,17 @@ class LeaderRole:
     """Does the leader's work, and implements `LeaderHooks`. It has no followers while this replica is not leading."""
 
     def __init__(self, context: Context, core: RaftCore, log: Log, trust: Trust, replication: Replication) -> None:
-        self._name, self._host, self._connected = context.name, context.host, context.connected
-        self._monotonic, self._tuning = context.monotonic, context.tuning
-        self._core, self._log, self._journal, self._memberships = core, log, log.journal, log.memberships
-        self._trust, self._replication = trust, replication
+        self._name = context.name
+        self._host = context.host
+        self._connected = context.connected
+        self._monotonic = context.monotonic
+        self._tuning = context.tuning
+        self._core = core
+        self._log = log
+        self._journal = log.journal
+        self._memberships = log.memberships
+        self._trust = trust
+        self._replication = replication
         self.handover = Handover()
         self.handovers: Counter[Cause] = Counter()
         """Number of handovers that this replica has started, by cause."""
@@ -50,7 +57,8 @@ class LeaderRole:
         """Replicas that should lead only if no other one can, because their disk is nearly full."""
         self.allowance = Allowance(self._tuning.election_min_s / 2)
         """For the slow commits of this replica and of its followers."""
-        self._syncs, self._next_slow_handover_s = context.syncs, -inf
+        self._syncs = context.syncs
+        self._next_slow_handover_s = -inf
         self._quorum_echo_s = -inf
         """Cached result of `Replication.quorum_echo_s`."""
 
@@ -92,7 +100,8 @@ class LeaderRole:
     def replicate_to_majority(self) -> None:
         """Like `replicate`, but defer the entries for followers that a commit does not need."""
         if self._core.is_leader:
-            voters, now_s = self._core.voters, self._monotonic()
+            voters = self._core.voters
+            now_s = self._monotonic()
             # The follower with the longest log wins the next election, so it must be one that can lead.
             candidates = (voters & self._connected) - self.ineligible - self.last_choice
             needed = self._replication.fastest(candidates, len(voters) // 2, now_s)
@@ -160,7 +169,8 @@ class LeaderRole:
         now_s = self._monotonic()
         if message.commit_us > SLOW_S * 1e6 and message.commit_us != follower.commit_us:
             self.observe_commit(message.commit_us / 1e6)
-        follower.commit_us, follower.is_slow = message.commit_us, message.is_slow
+        follower.commit_us = message.commit_us
+        follower.is_slow = message.is_slow
         if message.ok:
             follower.accepted(message.match_index, message.part_end, now_s)
         else:
@@ -183,7 +193,8 @@ class LeaderRole:
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
         """Return whether `message` is an ack from a responsive, trusted voter for which no entry is due."""
-        core, follower = self._core, self._replication.followers.get(node)
+        core = self._core
+        follower = self._replication.followers.get(node)
         return (
             follower is not None
             and node in core.voters
@@ -264,7 +275,8 @@ class LeaderRole:
 
     def _reconfigure(self) -> None:
         """Bring the voters and the followers into line with the membership that was just appended."""
-        core, replication = self._core, self._replication
+        core = self._core
+        replication = self._replication
         core.reload_voters()
         replication.reconfigure([name for name in self._memberships.latest.members if name != self._name])
         for name in core.match_index.keys() - core.voters:
@@ -292,7 +304,8 @@ class LeaderRole:
 
     def hand_over_if_slow(self) -> None:
         """Hand over to the fastest follower if this replica's disk is much slower. Every commit waits for that disk."""
-        slow_us, now_s = self._syncs.slow_s * 1e6, self._monotonic()
+        slow_us = self._syncs.slow_s * 1e6
+        now_s = self._monotonic()
         if not slow_us or now_s < self._next_slow_handover_s or not self.may_propose:
             return
         candidates = (self._eligible().keys() & self.healthy_members) - self.last_choice
@@ -308,14 +321,17 @@ class LeaderRole:
     @property
     def handover_candidates(self) -> dict[str, int]:
         """The match index of each eligible follower that is caught up, and so could take over immediately."""
-        now_s, lag_s, followers = self._monotonic(), self._tuning.election_min_s, self._replication.followers
+        now_s = self._monotonic()
+        lag_s = self._tuning.election_min_s
+        followers = self._replication.followers
         return {name: index for name, index in self._eligible().items() if followers[name].keeps_up(now_s, lag_s)}
 
     def advance_handover(self) -> None:
         """Tell the handover's target to campaign, once it holds the whole log."""
         if not self.handover.is_active:
             return
-        last_index, now_s = self._journal.last_index, self._monotonic()
+        last_index = self._journal.last_index
+        now_s = self._monotonic()
         target = self.handover.choose_target(self._eligible(), last_index, now_s, self.last_choice)
         if target is not None:
             self._host.send(target, TimeoutNow(self._core.current_term))

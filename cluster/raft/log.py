@@ -26,8 +26,11 @@ class Log:
         is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
         """`is_last_entry(payload)` recognises the fence that ends this log (`cluster.replica.shards.founding`)."""
-        self._host, self._monotonic, self._tuning = context.host, context.monotonic, context.tuning
-        self.journal, self.memberships = journal, memberships
+        self._host = context.host
+        self._monotonic = context.monotonic
+        self._tuning = context.tuning
+        self.journal = journal
+        self.memberships = memberships
         self.commit_index = journal.committed_index
         """Index of the last entry known to be committed. On a leader, PySyncObj's commit rule advances it."""
         self.applied_index = journal.applied_index
@@ -74,7 +77,9 @@ class Log:
 
     def apply_committed(self) -> None:
         """Apply committed entries until the tick's limit on entries, bytes or time is reached, or a mark is applied."""
-        index, payload_bytes, deadline_s = self.applied_index, 0, self._monotonic() + self._tuning.apply_s
+        index = self.applied_index
+        payload_bytes = 0
+        deadline_s = self._monotonic() + self._tuning.apply_s
         last = min(self.commit_index, index + self._tuning.apply_entries)
         if index == last:
             return
@@ -110,7 +115,9 @@ class Log:
 
     def _recent_index(self) -> int:
         """Return an index at or before the first entry appended within the last `Tuning.log_retention_s`."""
-        samples, retention_s, now_s = self._end_samples, self._tuning.log_retention_s, self._monotonic()
+        samples = self._end_samples
+        retention_s = self._tuning.log_retention_s
+        now_s = self._monotonic()
         if now_s - samples[-1][0] >= retention_s / 8:
             samples.append((now_s, self.journal.last_index + 1))
         while len(samples) > 1 and now_s - samples[1][0] >= retention_s:

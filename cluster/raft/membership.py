@@ -45,7 +45,8 @@ class ChangeRefusedError(Exception):
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
-        self.code, self.detail = code, detail
+        self.code = code
+        self.detail = detail
 
 
 class Membership(msgspec.Struct, array_like=True, frozen=True):

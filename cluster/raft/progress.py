@@ -123,7 +123,8 @@ class Progress:
             self.probing = False
             if match_index >= self.next_index:
                 self.next_index = match_index + 1
-                self.split_entry, self.part_end = None, 0
+                self.split_entry = None
+                self.part_end = 0
 
     def update_caught_up(self, last_index: int, now_s: float, timeout_s: float) -> None:
         """Update `is_caught_up` after a trusted response. `last_index` is the leader's.
@@ -144,7 +145,8 @@ class Progress:
     def resume(self, next_index: int) -> None:
         """Resume log replication after a snapshot."""
         self._probe(next_index)
-        self.snapshot_percent, self.resume_after = None, 0
+        self.snapshot_percent = None
+        self.resume_after = 0
 
     def rejected(self, prev_index: int, next_index: int) -> None:
         """Back up after a rejection: the follower lacks `prev_index` and holds all entries before `next_index`.
@@ -159,8 +161,10 @@ class Progress:
 
     def _probe(self, next_index: int) -> None:
         self.next_index = next_index
-        self.probing, self.is_deferred = True, False
+        self.probing = True
+        self.is_deferred = False
         self.heartbeat_due = True
-        self.split_entry, self.part_end = None, 0
+        self.split_entry = None
+        self.part_end = 0
         self._in_flight.clear()
         self._in_flight_bytes = 0

@@ -49,7 +49,9 @@ _missing = [name for name in _METHODS if not hasattr(SyncObj, f"_SyncObj__{name}
 if _missing:
     raise ImportError(f"pysyncobj {VERSION} lacks private names that Trimaran relies on: {', '.join(_missing)}")
 
-_FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
+_FOLLOWER = 0
+_CANDIDATE = 1
+_LEADER = 2
 
 
 class ElectionHooks(Protocol):
@@ -168,7 +170,8 @@ class _VoteTransport(Transport):  # type: ignore[misc]
 
     def send(self, node: str, message: dict[str, Any]) -> bool:
         """Translate one of PySyncObj's messages into a call of `elections`."""
-        kind, term = message["type"], message["term"]
+        kind = message["type"]
+        term = message["term"]
         if kind == "request_vote":
             self.elections.send_vote_request(str(node), term, message["last_log_index"], message["last_log_term"])
         elif kind == "response_vote":
@@ -236,8 +239,12 @@ class RaftCore(_SyncObjBase):
     def __init__(self, context: Context, log: Log, timeouts: Timeouts) -> None:
         """Start as a follower with the stored term and vote. Call `attach` before anything else."""
         # PySyncObj's constructor reads every property and draws a timeout, so these must be set first.
-        self._name, self._monotonic, self._tuning = context.name, context.monotonic, context.tuning
-        self._log, self._journal, self._timeouts = log, log.journal, timeouts
+        self._name = context.name
+        self._monotonic = context.monotonic
+        self._tuning = context.tuning
+        self._log = log
+        self._journal = log.journal
+        self._timeouts = timeouts
         self._starts_candidacy = False
         self._transport = _VoteTransport(None, None, ())
         _clock.read = self._monotonic
@@ -302,7 +309,8 @@ class RaftCore(_SyncObjBase):
 
     def can_commit(self) -> bool:
         """Return whether `advance` would commit an entry. This only predicts PySyncObj's commit rule."""
-        durable_index, commit_index = self._journal.durable_index, self._log.commit_index
+        durable_index = self._journal.durable_index
+        commit_index = self._log.commit_index
         if durable_index <= commit_index or not self.is_leader:
             return False
         held = sorted((durable_index, *self.match_index.values()), reverse=True)
@@ -322,7 +330,8 @@ class RaftCore(_SyncObjBase):
         """Become a follower in a higher term whose leader is not known yet."""
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(_FOLLOWER)
-        self.leader, self.is_handover_target = None, False
+        self.leader = None
+        self.is_handover_target = False
 
     def follow(self, leader: str) -> None:
         """Follow `leader` in the current term. A candidate reverts to follower."""

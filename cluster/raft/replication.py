@@ -25,7 +25,9 @@ class Replication:
     """Sends entries and heartbeats to the followers. `followers` is empty while this replica is not the leader."""
 
     def __init__(self, context: Context, journal: Journal) -> None:
-        self._host, self._tuning, self._connected = context.host, context.tuning, context.connected
+        self._host = context.host
+        self._tuning = context.tuning
+        self._connected = context.connected
         self._journal = journal
         self._term = 0
         self.followers: dict[str, Progress] = {}
@@ -48,7 +50,8 @@ class Replication:
 
     def connected(self, node: str) -> None:
         """Restart replication to `node` on a new connection, and remind it of the last entry that it acknowledged."""
-        journal, follower = self._journal, self.followers.get(node)
+        journal = self._journal
+        follower = self.followers.get(node)
         if follower is None:
             return
         follower.restart(journal.last_index + 1)
@@ -65,7 +68,8 @@ class Replication:
         """Record the progress of a snapshot transfer, and resume replication once the log can continue from it."""
         follower = self.followers.get(node)
         if follower is not None and self.needs_snapshot(follower):
-            follower.snapshot_percent, follower.resume_after = report.percent, report.resume_after
+            follower.snapshot_percent = report.percent
+            follower.resume_after = report.resume_after
             if report.next_index >= self._journal.first_index:
                 follower.resume(report.next_index)
 
@@ -136,11 +140,13 @@ class Replication:
                 self._send_entries(name, follower, 0, [], commit_index, now_s)
 
     def _replicate(self, name: str, follower: Progress, commit_index: int, now_s: float) -> None:
-        journal, tuning = self._journal, self._tuning
+        journal = self._journal
+        tuning = self._tuning
         last_index = journal.last_index
         while follower.next_index <= last_index and follower.can_send(tuning.window_messages, tuning.window_bytes):
             entries: list[tuple[int, bytes]] = []
-            payload_bytes, next_index = 0, follower.next_index
+            payload_bytes = 0
+            next_index = follower.next_index
             while follower.split_entry is None and next_index <= last_index and len(entries) < tuning.batch_entries:
                 entry = journal.entry(next_index)
                 if payload_bytes + len(entry.payload) > tuning.batch_bytes:
@@ -160,14 +166,16 @@ class Replication:
 
     def _send_part(self, name: str, follower: Progress, entry: LogEntry, commit_index: int, now_s: float) -> None:
         """Send the next part of a large entry."""
-        start, size = follower.part_end, len(entry.payload)
+        start = follower.part_end
+        size = len(entry.payload)
         part = EntryPart(entry.term, size, start, entry.payload[start : start + self._tuning.batch_bytes])
         self._send_entries(name, follower, entry.index - 1, [], commit_index, now_s, part)
         if part.end < size:
             follower.part_end = part.end
             follower.sent(entry.index - 1, part.end, len(part.data), now_s)
         else:
-            follower.split_entry, follower.part_end = None, 0
+            follower.split_entry = None
+            follower.part_end = 0
             follower.sent(entry.index, 0, len(part.data), now_s)
 
     def _send_entries(
@@ -181,7 +189,8 @@ class Replication:
         part: EntryPart | None = None,
     ) -> None:
         follower.heartbeat_due = False
-        prev_term, clock_ms = self._journal.term(prev_index), self._host.cluster_time_ms()
+        prev_term = self._journal.term(prev_index)
+        clock_ms = self._host.cluster_time_ms()
         fingerprint = self._journal.fingerprint(prev_index) if follower.probing else b""
         message = AppendEntries(
             self._term, prev_index, prev_term, entries, commit_index, clock_ms, now_s, part, fingerprint

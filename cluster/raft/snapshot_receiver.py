@@ -121,11 +121,15 @@ class SnapshotReceiver:
         self, store: SnapshotTarget, tuning: Tuning, send: Callable[[str, Message], None], connected: Set[str]
     ) -> None:
         """`connected` is a live view of the peers that can be sent requests."""
-        self._store, self._tuning, self._send, self._connected = store, tuning, send, connected
+        self._store = store
+        self._tuning = tuning
+        self._send = send
+        self._connected = connected
         self.phase = Phase.IDLE
         self.next_s = inf
         """Monotonic time at which `step` or `finish_install` must run even if no message arrives."""
-        self._backoff, self._window = _Backoff(), Window()
+        self._backoff = _Backoff()
+        self._window = Window()
         self._installer: SnapshotInstaller | None = None
         self._leader_last_index = 0
         self._sources: list[str] = []
@@ -186,7 +190,8 @@ class SnapshotReceiver:
 
     def start(self, sources: list[str], last_index: int) -> None:
         """Start a transfer, or update the one in progress. `sources` is in order of preference, the leader last."""
-        self._sources, self._leader_last_index = sources, last_index
+        self._sources = sources
+        self._leader_last_index = last_index
         if self.phase is Phase.IDLE:
             self.phase = Phase.BODIES
 
@@ -194,7 +199,10 @@ class SnapshotReceiver:
         """Cancel the transfer, because the log is sufficient again. The fetched bodies are kept."""
         if self.phase is not Phase.IDLE:
             self._restart()
-            self.phase, self._sources, self._backoff, self.next_s = Phase.IDLE, [], _Backoff(), inf
+            self.phase = Phase.IDLE
+            self._sources = []
+            self._backoff = _Backoff()
+            self.next_s = inf
 
     def on_leader_commit(self, commit_index: int, now_s: float) -> None:
         """Discard the bodies if they are ahead of the leader's commit index and that index has stopped advancing."""
@@ -253,19 +261,27 @@ class SnapshotReceiver:
             return False
         if source != self._source:
             self._drop_state()
-            self._source, self._has_all_bodies, self._batch = source, False, None
+            self._source = source
+            self._has_all_bodies = False
+            self._batch = None
         return True
 
     def _request(self, installer: SnapshotInstaller, term: int, commit_index: int, now_s: float) -> None:
         size = min(self._window.size, self._tuning.snapshot_request_bytes)
-        upto, state = installer.bodies_upto, self._state
+        upto = installer.bodies_upto
+        state = self._state
         if self.phase is Phase.BODIES and self._has_all_bodies:  # the state's first chunk
-            of_state, offset, size = True, 0, self._tuning.snapshot_chunk_bytes
+            of_state = True
+            offset = 0
+            size = self._tuning.snapshot_chunk_bytes
             after = max(upto, installer.min_snapshot_index, commit_index + 1)
         elif state is not None and upto >= state.index:  # the rest of the state
-            of_state, after, offset = True, state.index, self._state_bytes
+            of_state = True
+            after = state.index
+            offset = self._state_bytes
         else:
-            of_state, after = False, upto
+            of_state = False
+            after = upto
             offset = sum(map(len, self._batch_chunks)) if self._batch is not None else 0
         self._request_number += 1
         request = SnapshotRequest(term, self._request_number, of_state, after, offset, size)
@@ -276,7 +292,8 @@ class SnapshotReceiver:
 
     def on_chunk(self, node: str, chunk: SnapshotChunk, now_s: float) -> None:
         """Handle a chunk. Chunks that do not belong to the request in flight are ignored."""
-        pending, installer = self._pending, self._installer
+        pending = self._pending
+        installer = self._installer
         if pending is None or node != self._source or chunk.number != pending.request.number:
             return
         assert installer is not None
@@ -306,15 +323,18 @@ class SnapshotReceiver:
 
     def _add_bodies(self, installer: SnapshotInstaller, head: BodiesHeader, chunk: SnapshotChunk) -> None:
         if chunk.offset == 0:
-            self._batch, self._batch_chunks = head, []
+            self._batch = head
+            self._batch_chunks = []
         if head != self._batch:  # the source has read the batch again, and its content has changed
-            self._batch, self._pending = None, None
+            self._batch = None
+            self._pending = None
             return
         self._batch_chunks.append(chunk.data)
         if chunk.offset + len(chunk.data) < head.size:
             return
         data = b"".join(self._batch_chunks)
-        self._batch, self._batch_chunks = None, []
+        self._batch = None
+        self._batch_chunks = []
         if head.after != installer.bodies_upto:
             return  # this replica has meanwhile applied and checkpointed more of its own log
         installer.add(BodyBatch(head.after, head.upto, head.saved, data))
@@ -334,7 +354,8 @@ class SnapshotReceiver:
                     f"{FORMAT_MAX}: run the same release on this node"
                 )
             installer.begin_state(head.size)
-            self.phase, self._state = Phase.STATE, head
+            self.phase = Phase.STATE
+            self._state = head
         installer.write(chunk.offset, chunk.data)
         self._state_bytes = chunk.offset + len(chunk.data)
 
@@ -347,7 +368,8 @@ class SnapshotReceiver:
         except ValueError as error:
             self._reject(str(error), term, now_s)
         else:
-            self.phase, self._pending = Phase.VERIFYING, None
+            self.phase = Phase.VERIFYING
+            self._pending = None
 
     def finish_install(self, term: int, commit_index: int, now_s: float) -> bool:
         """Install the snapshot if it has passed verification, and return whether it did. Call between transactions."""
@@ -394,7 +416,8 @@ class SnapshotReceiver:
         """Back off, and then start again with all sources."""
         self._backoff.failed(cause, now_s, is_full=is_full)
         self._failed_sources.clear()
-        self._source, self.next_s = "", self._backoff.until_s
+        self._source = ""
+        self.next_s = self._backoff.until_s
         self._restart()
 
     def _restart(self) -> None:
@@ -408,4 +431,6 @@ class SnapshotReceiver:
         """Discard any state that was received, and return to the phase BODIES."""
         if self._state is not None and self._installer is not None:
             self._installer.abandon()
-        self.phase, self._state, self._state_bytes = Phase.BODIES, None, 0
+        self.phase = Phase.BODIES
+        self._state = None
+        self._state_bytes = 0

@@ -81,7 +81,10 @@ class SnapshotSender:
         dialled its sender. It is then held, because a dropped response would cost the sender a whole timeout.
         """
         self._connected = connected
-        self._store, self._tuning, self._send, self._reserve_bytes = store, tuning, send, reserve_bytes
+        self._store = store
+        self._tuning = tuning
+        self._send = send
+        self._reserve_bytes = reserve_bytes
         self._transfers: dict[str, _Transfer] = {}
         self._throttled_until_s = -inf
         self.next_s = inf
@@ -95,12 +98,10 @@ class SnapshotSender:
     def on_request(self, node: str, request: SnapshotRequest, now_s: float) -> None:
         """Accept a request from `node`, replacing its previous one."""
         transfer = self._transfers.setdefault(node, _Transfer(now_s))
-        transfer.request, transfer.sent_offset, transfer.last_active_s, transfer.last_keepalive_s = (
-            request,
-            request.offset,
-            now_s,
-            now_s,
-        )
+        transfer.request = request
+        transfer.sent_offset = request.offset
+        transfer.last_active_s = now_s
+        transfer.last_keepalive_s = now_s
         self.next_s = min(self.next_s, max(now_s, self._throttled_until_s))
         if not request.of_state:
             transfer.after = request.after
@@ -155,7 +156,8 @@ class SnapshotSender:
                 transfer.last_keepalive_s = now_s
                 self._send(node, SnapshotChunk(term, request.number))
             return
-        (head, read), request = found, transfer.request or request
+        (head, read) = found
+        request = transfer.request or request
         end = min(request.offset + request.size, head.size)
         pause_at = transfer.sent_offset + self._tuning.snapshot_tick_bytes
         while True:

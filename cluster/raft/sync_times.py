@@ -31,7 +31,8 @@ class Allowance:
 
     def __init__(self, included_s: float) -> None:
         """`included_s` is the stall that the timeouts survive by themselves."""
-        self._included_s, self._until_s = included_s, -inf
+        self._included_s = included_s
+        self._until_s = -inf
         self.seconds = 0.0
 
     def observe(self, commit_s: float, now_s: float) -> None:
@@ -39,7 +40,8 @@ class Allowance:
         self.expire(now_s)
         needed_s = min(SYNCS_PER_COMMIT * commit_s - self._included_s, ALLOWANCE_S_MAX)
         if needed_s > self.seconds / (2 * SYNCS_PER_COMMIT):
-            self.seconds, self._until_s = max(self.seconds, needed_s), now_s + MEMORY_S
+            self.seconds = max(self.seconds, needed_s)
+            self._until_s = now_s + MEMORY_S
 
     def expire(self, now_s: float) -> None:
         """Return to 0 if no commit has been very slow for `MEMORY_S`."""
@@ -55,22 +57,29 @@ class SyncTimes:
         """The duration of the last commit that had entries or was slow; 0 before the first."""
         self.slow_s = 0.0
         """While the disk is slow: the duration of the fastest of its slow commits. Otherwise 0."""
-        self._slow_commits, self._slow_since_s, self._fastest_s = 0, inf, inf
+        self._slow_commits = 0
+        self._slow_since_s = inf
+        self._fastest_s = inf
         self._last_s = -inf
 
     def observe(self, commit_s: float, now_s: float, *, has_entries: bool) -> None:
         """Record a commit that had entries, or was slow."""
-        self.last_us, self._last_s = int(commit_s * 1e6) + 1, now_s
+        self.last_us = int(commit_s * 1e6) + 1
+        self._last_s = now_s
         if commit_s < SLOW_S:
-            self.slow_s, self._slow_commits = 0.0, 0
+            self.slow_s = 0.0
+            self._slow_commits = 0
         elif has_entries:
             if not self._slow_commits:
-                self._slow_since_s, self._fastest_s = now_s - commit_s, inf
-            self._slow_commits, self._fastest_s = self._slow_commits + 1, min(self._fastest_s, commit_s)
+                self._slow_since_s = now_s - commit_s
+                self._fastest_s = inf
+            self._slow_commits = self._slow_commits + 1
+            self._fastest_s = min(self._fastest_s, commit_s)
             if self._slow_commits >= SLOW_COMMITS and now_s - self._slow_since_s >= SLOW_FOR_S:
                 self.slow_s = self._fastest_s
 
     def expire(self, now_s: float) -> None:
         """Forget slow commits that are too old to say anything about the disk."""
         if now_s - self._last_s > SLOW_MEMORY_S:
-            self.slow_s, self._slow_commits = 0.0, 0
+            self.slow_s = 0.0
+            self._slow_commits = 0

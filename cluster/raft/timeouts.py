@@ -12,7 +12,8 @@ class Timeouts:
     """Draws durations in seconds. Every call returns a new random value."""
 
     def __init__(self, tuning: Tuning, rng: random.Random) -> None:
-        self._tuning, self._rng = tuning, rng
+        self._tuning = tuning
+        self._rng = rng
         self.election_delay_s = 0.0
         """Extra wait before campaigning, so that this replica becomes leader only if no other one can."""
         self.allowance = Allowance(tuning.election_min_s / 2)

@@ -76,7 +76,10 @@ class BackupSource:
         reserve_bytes: int,
     ) -> None:
         """A copy of the state must leave `reserve_bytes` free, or the node would refuse sends."""
-        self._engine, self._clock, self._tuning, self._monotonic = engine, clock, tuning, monotonic
+        self._engine = engine
+        self._clock = clock
+        self._tuning = tuning
+        self._monotonic = monotonic
         self._store = store
         self.holds = Holds(engine, monotonic)
         paced = replace(tuning, snapshot_tick_bytes=tuning.backup_tick_bytes)
@@ -99,7 +102,8 @@ class BackupSource:
             self._readers[connection] = _Reader(str(next(self._numbers)), respond)
         reader = self._readers[connection]
         if isinstance(request, BackupLogRequest):
-            reader.log_request, reader.keep_after = request, request.keep_after
+            reader.log_request = request
+            reader.keep_after = request.keep_after
             return
         if isinstance(request, BackupHoldRequest):
             reader.hold_request = request
@@ -128,7 +132,9 @@ class BackupSource:
 
     def _oldest_retained(self) -> int:
         """Return the index from which the log has grown by no more than the limit."""
-        engine, sizes, limit = self._engine, self._sizes, self._tuning.backup_log_bytes
+        engine = self._engine
+        sizes = self._sizes
+        limit = self._tuning.backup_log_bytes
         size = engine.appended_bytes + ENTRY_OVERHEAD_BYTES * engine.last_index
         if not sizes:
             sizes.append((0, size))
@@ -173,7 +179,8 @@ class BackupSource:
         engine = self._engine
         entries: list[tuple[int, bytes]] | None = None
         if self._continues(request):
-            entries, left = [], min(request.size, self._tuning.backup_tick_bytes)
+            entries = []
+            left = min(request.size, self._tuning.backup_tick_bytes)
             for index in range(request.after + 1, engine.applied_index + 1):
                 if left <= 0:
                     break
@@ -181,7 +188,9 @@ class BackupSource:
                 entries.append((entry.term, entry.payload))
                 left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
         is_current = engine.is_leader and engine.has_applied_own_term
-        calendar, shards, is_encrypted = read_calendar(self._store), self._data_shards(), self._store.is_encrypted
+        calendar = read_calendar(self._store)
+        shards = self._data_shards()
+        is_encrypted = self._store.is_encrypted
         status = (engine.applied_index, is_current, calendar.date_of(self._clock.now_ms()), shards, is_encrypted)
         return BackupLogResponse(request.number, engine.name, entries, *status, calendar)
 
@@ -195,7 +204,8 @@ class BackupSource:
             return False
         if request.expected is None or request.after < engine.first_index:
             return True
-        (term, at_ms), entry = request.expected, engine.entry(request.after)
+        (term, at_ms) = request.expected
+        entry = engine.entry(request.after)
         stamp_ms = ENTRY_HEADER.unpack_from(entry.payload)[1] if entry.payload[0] == ENTRY_KIND else 0
         return entry.term == term and read_calendar(self._store).date_of(stamp_ms) <= at_ms
 

@@ -27,7 +27,8 @@ def verify_after_crash(directory: Path, known_cause: str, keys: Sequence[Storage
     The marker stays until the state passes. `known_cause` is a finding that every replica has, and passes too. Raises
     `DamageError` if the store must not even be opened, `StorageKeyError` or `StorageFailure`.
     """
-    marker, path = directory / CRASH_MARKER, directory / STORE / STATE / FILE
+    marker = directory / CRASH_MARKER
+    path = directory / STORE / STATE / FILE
     try:
         if not marker.exists():
             return None

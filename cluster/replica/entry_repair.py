@@ -67,7 +67,10 @@ class EntryRepairer:
         on_patched: Callable[[list[int]], None],
     ) -> None:
         """`on_patched` is called with the indexes of entries that have been repaired or salvaged."""
-        self._name, self._holes, self._post, self._on_patched = name, holes, post, on_patched
+        self._name = name
+        self._holes = holes
+        self._post = post
+        self._on_patched = on_patched
         self.entries = set(entries)
         """Indexes of the entries that are still damaged."""
         self._waiting = deque[int]()
@@ -99,9 +102,11 @@ class EntryRepairer:
 
     def step(self, connected: Set[str], voters: Set[str], learners: Set[str], now_s: float) -> bool:
         """Send the next request if it is due. Return whether all entries are repaired. The sets omit this replica."""
-        self._voters, self._members = voters, {*voters, *learners}
+        self._voters = voters
+        self._members = {*voters, *learners}
         if connected != self._connected:
-            self._connected, self._passes = set(connected), 0
+            self._connected = set(connected)
+            self._passes = 0
         if self.entries and now_s >= self.next_s:
             self._send_next(now_s)
         return not self.entries

@@ -45,8 +45,13 @@ class Handshake:
         gateways: Callable[[], Collection[str] | None] = lambda: None,
     ) -> None:
         """`gateways()` returns `LocalView.gateways`. `on_joined` gets the id of an existing cluster on joining."""
-        self._node, self._shard, self._configured, self._gateways = node, shard, configured, gateways
-        self._replica, self._peers, self._on_joined = replica, peers, on_joined
+        self._node = node
+        self._shard = shard
+        self._configured = configured
+        self._gateways = gateways
+        self._replica = replica
+        self._peers = peers
+        self._on_joined = on_joined
         self._hellos: dict[str, Hello] = {}
         """The latest hello of each replica, as received on its incoming connection."""
         self._conflicts: dict[str, tuple[str, Refusal]] = {}
@@ -56,8 +61,11 @@ class Handshake:
 
     def change_shard(self, shard: int, configured: Mapping[str, str]) -> None:
         """Speak for another shard from now on, because this copy has been split off."""
-        self._shard, self._configured = shard, configured
-        self._hellos, self._conflicts, self._rejections = {}, {}, {}
+        self._shard = shard
+        self._configured = configured
+        self._hellos = {}
+        self._conflicts = {}
+        self._rejections = {}
 
     def _engine(self) -> Engine | EngineStub:
         return self._replica().engine
@@ -65,7 +73,8 @@ class Handshake:
     def hello(self) -> Hello:
         """Return this replica's hello."""
         replica = self._replica()
-        engine, report = replica.engine, replica.report()
+        engine = replica.engine
+        report = replica.report()
         return Hello(
             VERSION,
             engine.membership.cluster,
@@ -136,7 +145,8 @@ class Handshake:
         return refusal
 
     def _apply_admission_rules(self, hello: Hello) -> Refusal | None:
-        engine, report = self._engine(), self._replica().report()
+        engine = self._engine()
+        report = self._replica().report()
         applied = engine.memberships.applied
         removed = applied.removed if applied is not None else ()
         configured = [self._hellos[name] for name in self._configured.keys() & self._hellos.keys()]

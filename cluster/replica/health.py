@@ -38,7 +38,10 @@ class Health:
         """`connected` is the live set of connected replicas. `cause` describes known damage to this store, or is
         None.
         """
-        self._name, self._engine, self._post, self._connected = name, engine, post, connected
+        self._name = name
+        self._engine = engine
+        self._post = post
+        self._connected = connected
         self.damaged_nodes: dict[str, str] = {}
         """Description of the damage, by name of the damaged replica."""
         self._reset_poll: ResetPoll | None = None
@@ -66,7 +69,8 @@ class Health:
         Damaged replicas do not approve each other's resets, but they still count towards the quorum. They therefore
         resync one at a time, in the order of their names.
         """
-        engine, voters = self._engine, self._engine.membership.voters.keys()
+        engine = self._engine
+        voters = self._engine.membership.voters.keys()
         has_healthy_leader = engine.leader is not None and engine.leader not in self.damaged_nodes
         ahead = sum(name < self._name for name in self.damaged_nodes)
         has_turn = (

@@ -39,8 +39,11 @@ class Levels:
         `level_max` is the highest level that this replica supports. With `auto_finish`, a replica of shard 0 raises the
         level as soon as it is the leader and all members support a higher one.
         """
-        self._store, self._engine, self._connected = store, engine, connected
-        self.level_max, self._auto_finish = level_max, auto_finish and shard_of(engine.name) == 0
+        self._store = store
+        self._engine = engine
+        self._connected = connected
+        self.level_max = level_max
+        self._auto_finish = auto_finish and shard_of(engine.name) == 0
         self._supported = {engine.name: level_max}
         """The highest level that each replica supports, as announced when it last connected."""
         self.is_founding = store.last_index <= 1 and store.applied[0] <= 1

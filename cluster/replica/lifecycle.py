@@ -110,17 +110,18 @@ class Lifecycle:
 
         Raises the errors of `open_store`. `DamageError` is raised only if there are no peers to repair from.
         """
-        self._name, self._directory, self._keys = name, directory, keys
-        self._configured, self._persisted = membership, read_members(directory)
+        self._name = name
+        self._directory = directory
+        self._keys = keys
+        self._configured = membership
+        self._persisted = read_members(directory)
         if self._persisted is not None and _shard(self._persisted) != _shard(membership):
             self._persisted = None  # it is that of the parent, from before this shard was split off
         self._membership = self._persisted or membership
-        self._open_store, self._create_replica, self._post, self._monotonic = (
-            open_store,
-            create_replica,
-            post,
-            monotonic,
-        )
+        self._open_store = open_store
+        self._create_replica = create_replica
+        self._post = post
+        self._monotonic = monotonic
         self.counters = ScrubCounters()
         self._known = KnownDamage(directory, self.counters)
         self.store: DiskStore | None = None
@@ -132,7 +133,8 @@ class Lifecycle:
         self._inbox: list[tuple[str, Message]] = []
         self._blocking_entries = frozenset[int]()
         """The damaged entries that prevent the replica from running, so that a stub has replaced it."""
-        self._resync_attempts, self._next_resync_s = 0, -inf
+        self._resync_attempts = 0
+        self._next_resync_s = -inf
         self._is_state_aside = False
         self.replica = self._open()
         self._restore_founders()
@@ -175,7 +177,8 @@ class Lifecycle:
             )
         except DamageError as error:
             return self._open(error)
-        self._was_lost, self._is_state_aside = replica.engine.is_lost, False
+        self._was_lost = replica.engine.is_lost
+        self._is_state_aside = False
         return replica
 
     def _restore_founders(self) -> None:
@@ -184,7 +187,8 @@ class Lifecycle:
         Releases up to 0.2.0 can leave a reverted first change in that file. The process checks before its first tick
         that the configured members are those with which this data directory was created.
         """
-        engine, founders = self.replica.engine, self._configured.members
+        engine = self.replica.engine
+        founders = self._configured.members
         if self.store is None or shard_of(self._name) or not engine.is_trusted or engine.memberships.is_changed:
             return
         if engine.membership.members.keys() != founders.keys():
@@ -257,7 +261,8 @@ class Lifecycle:
         return self._set_record(DamageRecord(cause, entries))
 
     def _set_record(self, record: DamageRecord) -> DamageRecord:
-        self._record, self._repair = record, None
+        self._record = record
+        self._repair = None
         self._known.on_new_record()
         if not self._write_record(record):
             _log.error("cannot record the damage: the disk is full", remedy="free up disk space for the repair")
@@ -490,7 +495,8 @@ class Lifecycle:
 
     def _step_repair(self, record: DamageRecord) -> bool:
         """Run the next step of the repair. Return whether the replica was replaced."""
-        replica, now_s = self.replica, self._monotonic()
+        replica = self.replica
+        now_s = self._monotonic()
         is_usable = self.store is not None and self.store.damage is None
         if is_usable and self._known.accept_if_shared(record, self._other_voters, now_s):
             self._remove_record()
@@ -514,7 +520,8 @@ class Lifecycle:
         else:
             is_repaired = repair is not None and repair.step(replica.connected_peers, now_s)
         if isinstance(repair, StateResync) and (is_repaired or repair.has_failed):
-            self._resync_attempts, self._next_resync_s = self._resync_attempts + 1, now_s + RESYNC_BACKOFF_S
+            self._resync_attempts = self._resync_attempts + 1
+            self._next_resync_s = now_s + RESYNC_BACKOFF_S
         if is_repaired and isinstance(repair, StateResync) and repair.missing_entries:
             self._set_record(
                 DamageRecord("the new state needs message bodies that this replica lacks", repair.missing_entries)

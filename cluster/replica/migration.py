@@ -40,7 +40,9 @@ class MigrationAgreement:
     """One replica's part in the agreement. It does nothing in a cluster that was not migrated."""
 
     def __init__(self, state: State, engine: Engine, connected: Set[str]) -> None:
-        self._state, self._engine, self._connected = state, engine, connected
+        self._state = state
+        self._engine = engine
+        self._connected = connected
         self._record = find_migration(state)
         self._announced: dict[str, int | None] = {}
         self._waiting_since_s: float | None = None

@@ -188,7 +188,8 @@ def survivor(data: Path, keys: Sequence[StorageKey] = ()) -> Iterator[Survivor]:
     """
     identity = read(data)
     with ExitStack() as stack:
-        shards, unusable = [_open(stack, data, keys, identity, identity.node)], {}
+        shards = [_open(stack, data, keys, identity, identity.node)]
+        unusable = {}
         layout = _latest_layout(data, shards[0].store, configured(identity.members, identity.cluster))
         shard_map = layout.shard_map
         for name in layout.replicas_on(identity.node):
@@ -202,7 +203,8 @@ def survivor(data: Path, keys: Sequence[StorageKey] = ()) -> Iterator[Survivor]:
 
 def _latest_layout(data: Path, store: Store, founders: Membership) -> Layout:
     """Return the layout with the last map in the log of shard 0, which a recovery would commit."""
-    layout, journal = read_layout(data), Journal(store, _CACHE_BYTES)
+    layout = read_layout(data)
+    journal = Journal(store, _CACHE_BYTES)
     shard_map = read_shard_map(store)
     for index in range(journal.applied_index + 1, journal.last_index + 1):
         payload = journal.entry(index).payload
@@ -217,7 +219,8 @@ def _latest_layout(data: Path, store: Store, founders: Membership) -> Layout:
 
 
 def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Identity, name: str) -> SurvivorShard:
-    directory, number = directory_of(data, name), shard_of(name)
+    directory = directory_of(data, name)
+    number = shard_of(name)
     if not store_folder(directory).exists():
         raise NotRecoverableError("it has no store")
     store = DiskStore(

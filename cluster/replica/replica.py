@@ -80,9 +80,15 @@ class Replica:
 
         `damage` describes known damage to the store (`cluster.replica.reset`). The default `clock` knows no boot.
         """
-        monotonic, tuning, reserve_bytes = host.monotonic, settings.tuning, settings.disk_reserve_bytes
-        self.name, self.metrics, self._host = name, host.metrics, host
-        self._store, self._monotonic, self._tuning = store, monotonic, tuning
+        monotonic = host.monotonic
+        tuning = settings.tuning
+        reserve_bytes = settings.disk_reserve_bytes
+        self.name = name
+        self.metrics = host.metrics
+        self._host = host
+        self._store = store
+        self._monotonic = monotonic
+        self._tuning = tuning
         self.clock = clock or ClusterClock(monotonic)
         self.shard_map = read_shard_map(store)
         """The applied shard map. It is empty except in shard 0."""
@@ -213,7 +219,8 @@ class Replica:
 
         Raises `ValueError` if `items` is malformed.
         """
-        arrived_s, index = self._monotonic(), self.engine.commit_index
+        arrived_s = self._monotonic()
+        index = self.engine.commit_index
         requests = [
             GatewayRequest(
                 *(gateway, item.session, item.seq, item.operation, raw, arrived_s, index),
@@ -246,7 +253,8 @@ class Replica:
         if refusal is not None:
             return LocalReadResponse(request.number, refusal, b"", 0, None)
         outcome, block = answer(self._store, request.query)
-        outcome, since_s = self._outbox.calendar.convert(outcome), self._staleness.since_s
+        outcome = self._outbox.calendar.convert(outcome)
+        since_s = self._staleness.since_s
         staleness_ms = None if since_s == -inf else max(0, round(1000 * (self._monotonic() - since_s)))
         return LocalReadResponse(request.number, outcome, block, self.engine.applied_index, staleness_ms)
 
@@ -274,7 +282,8 @@ class Replica:
 
     def tick(self) -> None:
         """Do all work that is due, and make it durable. Storage errors and broken invariants exit the process."""
-        engine, now_s = self.engine, self._monotonic()
+        engine = self.engine
+        now_s = self._monotonic()
         self._outbox.release_outcomes()
         self._store.begin()
         if now_s - self._polled_s >= POLL_S:
@@ -284,7 +293,8 @@ class Replica:
         engine.tick()
         if (damage := self._migration.damage) is not None:
             self._health.mark_damaged(damage)
-        is_healthy, leadership = not self._health.must_step_down, self._update_leadership()
+        is_healthy = not self._health.must_step_down
+        leadership = self._update_leadership()
         if leadership is not None and is_healthy:
             self._lead(leadership, now_s)
         self._update_staleness()
@@ -309,7 +319,9 @@ class Replica:
         Return the time at which a full tick is due. A follower makes entries durable and acknowledges them. It applies
         them later, several at a time, which is cheaper. A leader applies entries, responds and proposes.
         """
-        engine, leadership, now_s = self.engine, self._leadership, self._monotonic()
+        engine = self.engine
+        leadership = self._leadership
+        now_s = self._monotonic()
         if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
             return now_s
         if leadership is None:
@@ -361,7 +373,8 @@ class Replica:
         """Make the tick durable, and only then send the messages that depend on it."""
         if self.clock.boot_offset_ms > self._timekeeper.boot_offset_ms_max:
             self._timekeeper.poll()
-        engine, begun_s = self.engine, self._monotonic()
+        engine = self.engine
+        begun_s = self._monotonic()
         self._store.commit(engine.commit_index)
         commit_s = self._monotonic() - begun_s
         if engine.last_index != engine.durable_index:  # a tick without entries does not measure the disk
@@ -532,8 +545,11 @@ class Replica:
 
     def report(self) -> Report:
         """Return the report for gateways. It does not read the store, so it cannot hit damage."""
-        engine, health, disk_space = self.engine, self._health, self._disk_space
-        has_time, scrub = self.clock.anchored, self.scrub.counters.report(self.scrub.disagreement, health.damaged_nodes)
+        engine = self.engine
+        health = self._health
+        disk_space = self._disk_space
+        has_time = self.clock.anchored
+        scrub = self.scrub.counters.report(self.scrub.disagreement, health.damaged_nodes)
         serving = engine.is_leader and not health.must_step_down and engine.confirmed_since() > -inf and has_time
         return Report(
             self.name,

@@ -70,8 +70,12 @@ class ResetPoll:
         term: Callable[[], int] = lambda: 0,
     ) -> None:
         """`broadcast` sends a message to all peers. `index` returns the log index that an approving peer must have."""
-        self._name, self.cause = name, cause
-        self._voters, self._send_to_all, self._index, self._term = voters, broadcast, index, term
+        self._name = name
+        self.cause = cause
+        self._voters = voters
+        self._send_to_all = broadcast
+        self._index = index
+        self._term = term
         self.round = 0
         self.next_s = -inf
         self._approvals: set[str] = set()

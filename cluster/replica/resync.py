@@ -39,14 +39,18 @@ class StateResync:
         self, store: DiskStore, attempt: int, post: Callable[[str, Message], None], now_s: float, record: DamageRecord
     ) -> None:
         """`attempt` counts earlier resyncs, so that each one starts with a different peer."""
-        self._store, self._attempt, self._post, self._source = store, attempt, post, record.source
+        self._store = store
+        self._attempt = attempt
+        self._post = post
+        self._source = record.source
         self._install = store.start_install() if record.is_diverged else None
         if self._install is not None:
             self._install.allows_missing_bodies = True
         self._sources: set[str] = set()
         self._since_s: dict[str, float] = {}
         self._receiver = SnapshotReceiver(store, Tuning(), post, self._sources)
-        self._progress_s, self._retry_s = now_s, -inf
+        self._progress_s = now_s
+        self._retry_s = -inf
         self._has_begun = self.has_failed = False
 
     @property
@@ -63,7 +67,8 @@ class StateResync:
         """Handle a peer's response."""
         if type(message) is SnapshotChunk:
             if message.head is not None:
-                self._has_begun, self._progress_s = True, now_s
+                self._has_begun = True
+                self._progress_s = now_s
             self._receiver.on_chunk(node, message, now_s)
 
     def step(self, connected: Set[str], now_s: float) -> bool:

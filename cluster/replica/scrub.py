@@ -150,9 +150,15 @@ class Scrub:
         Digests are sent to the `connected()` replicas. Only the digests of `voters()` count. Those of
         `damaged_nodes()` are neither awaited nor recorded.
         """
-        self._name, self._store, self._settings, self.counters = name, store, settings, counters
-        self._voters, self._connected, self._damaged_nodes = voters, connected, damaged_nodes
-        self._send, self._term = send, term
+        self._name = name
+        self._store = store
+        self._settings = settings
+        self.counters = counters
+        self._voters = voters
+        self._connected = connected
+        self._damaged_nodes = damaged_nodes
+        self._send = send
+        self._term = term
         self._pace = Pace(settings.bytes_per_s, CPU_SHARE)
         found = store.meta("scrub")
         self._marker = _decode(found) if found is not None else None
@@ -171,7 +177,8 @@ class Scrub:
         """The last pass that met the known damage."""
         self._votes: dict[int, _Votes] = {}
         self._awaited_index = 0
-        self._is_requested, self._asked_ms = False, 0
+        self._is_requested = False
+        self._asked_ms = 0
         self.damage: str | None = None
         """Description of the damage that the scrub has found in this replica's store, or None."""
         self.damaged_entries = frozenset[int]()
@@ -185,7 +192,9 @@ class Scrub:
         """Record an applied marker. No further entry is applied in this transaction."""
         self._store.set_meta("scrub", payload)
         self._store.request_checkpoint()  # the digest reads a checkpoint, which must be at exactly this index
-        self._marker, self._marker_index, self._digested = _decode(payload), index, None
+        self._marker = _decode(payload)
+        self._marker_index = index
+        self._digested = None
         self._format = format_of(read_level(self._store))
         self._has_new_marker = True
         if index >= self._awaited_index:
@@ -202,7 +211,8 @@ class Scrub:
             self._poll_digest(now_s)
             self._poll_log_check()
         except DamageError as error:
-            self.damage, self.damaged_entries = str(error), error.entries
+            self.damage = str(error)
+            self.damaged_entries = error.entries
             return
         self._compare_digests(now_s)
         self._count_finished_pass(now_ms)
@@ -225,7 +235,8 @@ class Scrub:
     def verify_log(self) -> None:
         """Verify the log now, independently of any pass."""
         if self._log_check is None:
-            self._log_check, self._log_check_ms = self._store.start_check(self._pace), -1
+            self._log_check = self._store.start_check(self._pace)
+            self._log_check_ms = -1
 
     def _result(self, read: BackgroundRead | None) -> SpanDigest | None:
         """Return the result of a finished read, which is `_UNREADABLE` for the known damage. Raises `DamageError`."""
@@ -254,23 +265,27 @@ class Scrub:
     def _poll_log_check(self) -> None:
         if (checked := self._result(self._log_check)) is not None:
             self.counters.bytes += checked.bytes
-            self._log_check, self._log_checked_ms = None, self._log_check_ms
+            self._log_check = None
+            self._log_checked_ms = self._log_check_ms
         if (
             self._log_check is None
             and self._marker is not None
             and self._marker_index
             and self._log_check_ms != self._marker.pass_ms
         ):
-            self._log_check, self._log_check_ms = self._store.start_check(self._pace), self._marker.pass_ms
+            self._log_check = self._store.start_check(self._pace)
+            self._log_check_ms = self._marker.pass_ms
 
     def _count_finished_pass(self, now_ms: int) -> None:
         """Count the pass as finished on this node once both the last span and the log have been read."""
-        marker, digested = self._marker, self._digested
+        marker = self._marker
+        digested = self._digested
         if marker is not None and digested is not None and not digested.next_key:
             self._state_checked_ms = marker.pass_ms
         pass_ms = min(self._state_checked_ms, self._log_checked_ms)  # the next pass may have begun meanwhile
         if pass_ms >= 0 and self.counters.began_ms != pass_ms:
-            self.counters.began_ms, self.counters.ended_ms = pass_ms, now_ms
+            self.counters.began_ms = pass_ms
+            self.counters.ended_ms = now_ms
             self.counters.passes += 1
             self.counters.clean_passes += self._known_damage_ms < pass_ms
             _log.info("scrub finished", took_ms=now_ms - pass_ms)
@@ -339,11 +354,13 @@ class Scrub:
 
         Its start time is at least `asked_ms`, by which callers recognize it. The leader's clock may slew back by then.
         """
-        self._is_requested, self._asked_ms = True, max(self._asked_ms, asked_ms)
+        self._is_requested = True
+        self._asked_ms = max(self._asked_ms, asked_ms)
 
     def due(self, now_ms: int, now_s: float) -> bytes | None:
         """Return the marker to propose now, or None. Call `proposed` once it has been appended to the log."""
-        marker, digested = self._marker, self._digested
+        marker = self._marker
+        digested = self._digested
         if self.damage is not None or self._awaited_index or self._digesting is not None or self._has_new_marker:
             return None
         if marker is None or (digested is not None and not digested.next_key):
@@ -374,4 +391,5 @@ class Scrub:
 
     def stop_leading(self) -> None:
         """Forget the proposed marker. A later leader decides whether it is committed."""
-        self._awaited_index, self._is_requested = 0, False
+        self._awaited_index = 0
+        self._is_requested = False

@@ -58,12 +58,15 @@ class RepairStub:
         post: Callable[[str, Message], None],
         monotonic: Callable[[], float],
     ) -> None:
-        self.name, self._cause, self._counters = name, cause, counters
+        self.name = name
+        self._cause = cause
+        self._counters = counters
         self.engine = EngineStub(membership)
         self.initialized = self.engine.initialized
         self.connected_peers: set[str] = set()
         """Names of the connected replicas."""
-        self._post, self._monotonic = post, monotonic
+        self._post = post
+        self._monotonic = monotonic
         self._reset_poll = ResetPoll(
             name, cause, voters=lambda: self.engine.membership.voters, broadcast=self._broadcast
         )
@@ -88,7 +91,8 @@ class RepairStub:
     def deliver(self, node: str, message: Message) -> None:
         """Count a reset approval, and adopt the membership in it if that is newer. Ignore all other messages."""
         if type(message) is ResetApproved:
-            theirs, known = message.membership, self.engine.membership
+            theirs = message.membership
+            known = self.engine.membership
             if theirs is not None and theirs.cluster == known.cluster and theirs.age > known.age:
                 self.engine.learn(theirs)
             self._reset_poll.on_approval(node, message)

@@ -38,7 +38,11 @@ class Timekeeper:
     def __init__(
         self, name: str, clock: ClusterClock, engine: Engine, store: Store, wall_ms: Callable[[], int]
     ) -> None:
-        self._name, self._clock, self._engine, self._store, self._wall_ms = name, clock, engine, store, wall_ms
+        self._name = name
+        self._clock = clock
+        self._engine = engine
+        self._store = store
+        self._wall_ms = wall_ms
         stored = store.meta(REFERENCE_META)
         self._reference = None if stored is None else msgspec.msgpack.decode(stored, type=ClockReference)
         self._stored_s = -inf
@@ -67,7 +71,8 @@ class Timekeeper:
         store = self._store
         is_restored = is_cluster_paused(store)
         reference = (not is_restored and self._reference) or ClockReference(read_calendar(store).offset_ms)
-        last_ms, wall_ms = self._last_logged_ms(), self._wall_ms()
+        last_ms = self._last_logged_ms()
+        wall_ms = self._wall_ms()
         estimate_ms = self._clock.estimate_ms(reference, wall_ms, last_ms, is_restored=is_restored)
         if estimate_ms is None and not self._has_warned:
             self._has_warned = True
@@ -81,7 +86,8 @@ class Timekeeper:
 
     def resume(self) -> None:
         """On a leader without cluster time: start it, once a majority has given its estimate."""
-        voters, uptime_ms = self._engine.membership.voters, 1000 * self._clock.uptime_s()
+        voters = self._engine.membership.voters
+        uptime_ms = 1000 * self._clock.uptime_s()
         estimates_ms = [uptime_ms + each for node, each in self._estimates_ms.items() if node in voters]
         if (agreed_ms := reached_by_majority([*estimates_ms, self.estimate_ms()], len(voters))) > -inf:
             self._clock.set(max(int(agreed_ms), self._last_logged_ms()))
@@ -89,10 +95,12 @@ class Timekeeper:
 
     def poll(self) -> None:
         """Read this machine's clocks, and on a leader compare the wall clocks. Use it only within a tick."""
-        engine, clock = self._engine, self._clock
+        engine = self._engine
+        clock = self._clock
         if not clock.anchored:
             return
-        before_ms, wall_ms = clock.now_ms(), self._wall_ms()
+        before_ms = clock.now_ms()
+        wall_ms = self._wall_ms()
         reference = clock.reference(wall_ms)
         # If the process was descheduled between the readings, they would show a step that never happened.
         if clock.now_ms() - before_ms < TOLERANCE_MS // 2:
@@ -106,11 +114,14 @@ class Timekeeper:
 
     def propose(self) -> None:
         """Log a step of the calendar if one is due, or an empty entry if the last one is old."""
-        now_ms, store, step_ms = self._clock.now_ms(), self._store, self._step_ms
+        now_ms = self._clock.now_ms()
+        store = self._store
+        step_ms = self._step_ms
         is_idle = 0 < self._last_entry_ms <= now_ms - IDLE_ENTRY_MS
         if not (step_ms or is_idle) or is_cluster_paused(store):
             return
-        self._step_ms, self._last_entry_ms = 0, now_ms
+        self._step_ms = 0
+        self._last_entry_ms = now_ms
         if step_ms and read_level(store) >= CALENDAR_LEVEL:
             _log.warning("the calendar follows the wall clocks", seconds=round(step_ms / 1000))
             step = SetCalendar(read_calendar(store).offset_ms + step_ms)
@@ -124,7 +135,8 @@ class Timekeeper:
         One that underestimates it is replaced only rarely. Timestamps that were delayed by a slow disk would otherwise
         cause ever more syncs.
         """
-        stored, now_s = self._reference, self._clock.uptime_s()
+        stored = self._reference
+        now_s = self._clock.uptime_s()
         is_due = stored is None or stored.boot_id != reference.boot_id
         if stored is not None and not is_due:
             lost_ms = reference.boot_offset_ms - stored.boot_offset_ms
@@ -132,7 +144,8 @@ class Timekeeper:
             gained_ms = -lost_ms if now_s >= self._stored_s + STABLE_S else 0
             is_due = max(abs(step_ms), lost_ms, gained_ms) > TOLERANCE_MS
         if is_due and not is_cluster_paused(self._store):
-            self._reference, self._stored_s = reference, now_s
+            self._reference = reference
+            self._stored_s = now_s
             self._store.set_meta(REFERENCE_META, msgspec.msgpack.encode(reference))
         self.boot_offset_ms_max = (reference if is_due else stored or reference).boot_offset_ms + TOLERANCE_MS
 

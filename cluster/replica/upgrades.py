@@ -15,7 +15,8 @@ class Upgrades:
     """Coordinates one replica's `Levels` and `MigrationAgreement`. The migration is always decided first."""
 
     def __init__(self, store: Store, engine: Engine, connected: Set[str], levels: Levels) -> None:
-        self._engine, self._levels = engine, levels
+        self._engine = engine
+        self._levels = levels
         self.migration = MigrationAgreement(store, engine, connected)
         self._proposed = (0, 0)
         """Term and index of the last entry that was proposed here."""

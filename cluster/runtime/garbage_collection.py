@@ -66,7 +66,8 @@ async def collect_all_when_idle(request_count: Callable[[], int]) -> None:
     """Periodically collect all objects, after a moment in which `request_count()` has not changed."""
     while True:
         await asyncio.sleep(FULL_COLLECTION_S)
-        count, latest_s = -1, time.monotonic() + IDLE_TIMEOUT_S
+        count = -1
+        latest_s = time.monotonic() + IDLE_TIMEOUT_S
         while request_count() != count and time.monotonic() < latest_s:
             count = request_count()
             await asyncio.sleep(IDLE_S)

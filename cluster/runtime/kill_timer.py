@@ -8,12 +8,14 @@ import signal
 import struct
 import time
 
-_SIGEV_SIGNAL, _SIGEVENT_BYTES = 0, 64
+_SIGEV_SIGNAL = 0
+_SIGEVENT_BYTES = 64
 
 
 async def kill_when_frozen(limit_s: int) -> None:
     """Keep postponing SIGKILL until cancelled. Raises `OSError` if the kernel has no timer left."""
-    library, timer = ctypes.CDLL("librt.so.1", use_errno=True), ctypes.c_void_p()
+    library = ctypes.CDLL("librt.so.1", use_errno=True)
+    timer = ctypes.c_void_p()
     event = struct.pack("Pii", 0, signal.SIGKILL, _SIGEV_SIGNAL).ljust(_SIGEVENT_BYTES, b"\0")
     if library.timer_create(time.CLOCK_MONOTONIC, event, ctypes.byref(timer)):
         raise OSError(ctypes.get_errno(), "cannot create a timer")

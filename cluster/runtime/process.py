@@ -19,7 +19,8 @@ from typing import Any, NoReturn
 import structlog
 
 PR_SET_PDEATHSIG = 1
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+M_TRIM_THRESHOLD = -1
+M_MMAP_THRESHOLD = -3
 REUSED_BYTES = 16 * 1024 * 1024
 """Freed memory that a process keeps for reuse. It is enough for the copies of a few large batches."""
 
@@ -113,7 +114,9 @@ class RateLimitedWarning:
     INTERVAL_S = 10.0
 
     def __init__(self, event: str) -> None:
-        self._event, self._count, self._logged_s = event, 0, -inf
+        self._event = event
+        self._count = 0
+        self._logged_s = -inf
         self.total = 0
         """Number of occurrences since the process started, logged or not."""
 
@@ -124,7 +127,8 @@ class RateLimitedWarning:
         now_s = time.monotonic()
         if now_s - self._logged_s > self.INTERVAL_S:
             structlog.get_logger().warning(self._event, count=self._count, **context)
-            self._count, self._logged_s = 0, now_s
+            self._count = 0
+            self._logged_s = now_s
 
 
 def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_traceback: bool = True) -> NoReturn:

@@ -142,7 +142,8 @@ async def _keep_running(child: Child, stop_s: float) -> int:
     """Run a child, and restart it whenever it exits. Cancelling this stops the child."""
     delay_s = RESTART_S[0]
     while True:
-        process, started_s = await _start(child), time.monotonic()
+        process = await _start(child)
+        started_s = time.monotonic()
         try:
             code = await process.wait()
         finally:

@@ -27,10 +27,12 @@ _CHECKS_PER_LIMIT = 10
 @contextmanager
 def watchdog(is_exempt: Callable[[], bool], limit_s: float = STUCK_CPU_S) -> Iterator[None]:
     """Watch the running loop. `is_exempt` is called in another thread, and says whether long work is expected now."""
-    loop, thread_id = asyncio.get_running_loop(), threading.get_ident()
+    loop = asyncio.get_running_loop()
+    thread_id = threading.get_ident()
     clock = time.pthread_getcpuclockid(thread_id)
     log = structlog.get_logger().bind(**structlog.contextvars.get_contextvars())
-    responded, stopped = threading.Event(), threading.Event()
+    responded = threading.Event()
+    stopped = threading.Event()
 
     def watch() -> None:
         since_s = time.clock_gettime(clock)

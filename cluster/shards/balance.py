@@ -31,7 +31,8 @@ class Planner:
 
     def __init__(self, shard_map: ShardMap, spare_bytes: Mapping[str, int], families: Sequence[Family] = ()) -> None:
         """`spare_bytes` has the free space of each node that may get new replicas."""
-        self.shard_map, self._spare_bytes = shard_map, spare_bytes
+        self.shard_map = shard_map
+        self._spare_bytes = spare_bytes
         self.tasks: list[Task] = []
         self._families: dict[int, list[Family]] = {}
         for family in families:
@@ -53,7 +54,8 @@ class Planner:
 
     def emptiest(self, count: int = REPLICAS, but: Collection[str] = ()) -> tuple[str, ...]:
         """Return up to `count` nodes: those with the fewest replicas, then the least load, then the most space."""
-        counts, load = self._replica_counts(), dict.fromkeys(self._spare_bytes, 0.0)
+        counts = self._replica_counts()
+        load = dict.fromkeys(self._spare_bytes, 0.0)
         for shard in self.shard_map.shards:
             for node in load.keys() & tasks.nodes_of(self.shard_map, shard):
                 load[node] += self._weights.get(shard, 0.0)
@@ -66,7 +68,8 @@ class Planner:
     def enable(self, nodes: Sequence[str] = ()) -> None:
         """Plan the first split, unless shards are enabled already."""
         if not self.shard_map.shards:
-            self._families, self._weights = {1: self._families.get(0, [])}, {1: self._weights.get(0, 0.0)}
+            self._families = {1: self._families.get(0, [])}
+            self._weights = {1: self._weights.get(0, 0.0)}
             self.add(Task("split", 0, 1, (ALL_QUEUES,), tuple(nodes) or self.emptiest()))
 
     def drain(self, node: str) -> None:
@@ -114,10 +117,12 @@ class Planner:
     def _parts(self, shards: int) -> dict[int, int]:
         """Return into how many parts each shard is cut. Each further part goes to the shard with the heaviest parts."""
         parts = dict.fromkeys(self.shard_map.shards or [0], 1)
-        weights, parts_max = dict[int, float](), dict[int, int]()
+        weights = dict[int, float]()
+        parts_max = dict[int, int]()
         for shard in parts:
             families = self._families.get(shard, [])
-            weights[shard], movable = self._weight(families), sum(map(is_movable, families))
+            weights[shard] = self._weight(families)
+            movable = sum(map(is_movable, families))
             parts_max[shard] = movable + any(each.queues and not is_movable(each) for each in families)
         while sum(parts.values()) < shards and (divisible := [each for each in parts if parts[each] < parts_max[each]]):
             parts[max(divisible, key=lambda shard: weights[shard] / parts[shard])] += 1
@@ -126,7 +131,8 @@ class Planner:
     def _partition(self, families: list[Family], count: int) -> list[list[Family]]:
         """Cut families into `count` parts of similar weight. The first part stays in its shard."""
         parts = [[each for each in families if not is_movable(each)], *([] for _ in range(count - 1))]
-        weights, total = [self._weight(part) for part in parts], self._weight(families)
+        weights = [self._weight(part) for part in parts]
+        total = self._weight(families)
         movable = {each: self._weight([each]) for each in sorted(filter(is_movable, families))}
         share = _share(total, count, [weights[0], *movable.values()])
         light = {each: weight for each, weight in movable.items() if weight <= share / 10}
@@ -136,14 +142,16 @@ class Planner:
             parts[lightest].append(family)
             weights[lightest] += movable[family]
         share = _share(total, count, weights)
-        ends, position = list(accumulate(max(0.0, share - weight) for weight in weights)), 0.0
+        ends = list(accumulate(max(0.0, share - weight) for weight in weights))
+        position = 0.0
         for family, weight in light.items():
             parts[bisect_left(ends, position + weight / 2, hi=count - 1)].append(family)
             position += weight
         return parts
 
     def _split(self, shard: int, part: list[Family]) -> None:
-        target, leaving = tasks.next_shard(self.shard_map), {name for family in part for name in family.names}
+        target = tasks.next_shard(self.shard_map)
+        leaving = {name for family in part for name in family.names}
         staying = [family for family in self._families[shard] if family.names[0] not in leaving]
         names = (name for family in staying for name in family.names)
         patterns = patterns_for(leaving, names, has_invented=not all(map(is_movable, staying)))
@@ -154,7 +162,8 @@ class Planner:
     def _evening_move(self) -> Task | None:
         """Return a move from the node with the most replicas to one with at least two fewer, if there is one."""
         counts = self._replica_counts()
-        fullest, (emptiest,) = max(sorted(self._spare_bytes), key=counts.__getitem__), self.emptiest(1)
+        fullest = max(sorted(self._spare_bytes), key=counts.__getitem__)
+        (emptiest,) = self.emptiest(1)
         if counts[fullest] - counts[emptiest] < 2:
             return None
         holders = {shard: tasks.nodes_of(self.shard_map, shard) for shard in self.shard_map.shards}
@@ -167,7 +176,8 @@ def _share(total: float, count: int, indivisible: Iterable[float]) -> float:
     """Return the weight of each of `count` parts, apart from those that an `indivisible` weight overfills by itself."""
     for weight in nlargest(count - 1, indivisible):
         if weight > total / count:
-            total, count = total - weight, count - 1
+            total = total - weight
+            count = count - 1
     return total / count
 
 

@@ -33,7 +33,8 @@ class ChangeRunner:
     """Advances the change `number`."""
 
     def __init__(self, router: ShardRouter, number: int) -> None:
-        self._router, self.number = router, number
+        self._router = router
+        self.number = number
         self._are_names_checked = False
         self._added: set[str] = set()
         self._healthy_s = time.monotonic()
@@ -57,7 +58,8 @@ class ChangeRunner:
 
     async def _split(self, shard_map: ShardMap, change: Change) -> ShardMap | None:
         """Return the map with the decision, or None if it is too early for that. Raises `ChangeError`."""
-        router, task = self._router, change.task
+        router = self._router
+        task = change.task
         placement = (await ask(router, task.shard, GetPlacement())).placement
         if placement.split is None:
             begin = BeginSplit(change.number, shard_map.steps, task.patterns, task.kind == "assign")
@@ -106,7 +108,8 @@ class ChangeRunner:
         return Founding(change.number, index, len(shard_map.steps) + 1, stores, self._addresses(change))
 
     async def _end_split(self, shard_map: ShardMap, change: Change) -> None:
-        router, task = self._router, change.task
+        router = self._router
+        task = change.task
         shards = [task.target, task.shard] if change.phase == "decided" else [task.shard]
         # The parent comes last, so it deletes nothing before the new shard has committed an entry.
         for shard in shards:
@@ -122,7 +125,8 @@ class ChangeRunner:
     async def _copy_replica(self, shard_map: ShardMap, change: Change) -> ShardMap | None:
         """Add the new replica as a learner. The leader promotes it once it has caught up."""
         await self._add_learners(change)
-        client, (name,) = self._router.client_of(change.task.shard), change.added
+        client = self._router.client_of(change.task.shard)
+        (name,) = change.added
         status = client.replica_statuses().get(name)
         is_ready = status is not None and status.reachable and status.role == "voter" and status.trouble is None
         return tasks.decided(shard_map) if is_ready else None
@@ -154,7 +158,8 @@ class ChangeRunner:
                     if refused.code != "name_in_use":  # that only means that its node has moved since
                         raise
                 self._added.add(name)
-        reports, now_s = client.reports(), time.monotonic()
+        reports = client.reports()
+        now_s = time.monotonic()
         failing = [name for name in change.added if name not in reports or reports[name].shortage]
         if not failing:
             self._healthy_s = now_s
@@ -177,7 +182,8 @@ def _split_of(change: Change, placement: Placement) -> Split:
     Usually the change has ended, and the compare-and-set that cancels it fails. But a forced recovery of shard 0 can
     lose changes, whose numbers are then used again. Deciding on their fence would cut the shard at other names.
     """
-    split, expected = placement.split, (change.number, change.task.patterns, change.task.kind == "assign")
+    split = placement.split
+    expected = (change.number, change.task.patterns, change.task.kind == "assign")
     if split is None or (split.change, split.patterns, split.is_assignment) != expected:
         detail = f"Shard {change.task.shard} has taken part in a change that the shard map has lost"
         raise ChangeError("invalid", detail, "Nothing was moved. Try again.")

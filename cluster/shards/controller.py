@@ -40,7 +40,8 @@ class Controller:
         """Advance changes until cancelled. It costs nothing in a cluster that has never planned one."""
         router = self._router
         while True:
-            shard_map, pause_s = router.shard_map, BUSY_POLL_S
+            shard_map = router.shard_map
+            pause_s = BUSY_POLL_S
             if not shard_map.is_busy or not router.shard_0.is_on_leader:
                 self._runner = self._blocked = None
             else:

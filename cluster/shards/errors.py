@@ -12,4 +12,6 @@ class ChangeError(Exception):
 
     def __init__(self, code: Code, detail: str, remedy: str) -> None:
         super().__init__(f"{detail}. {remedy}")
-        self.code, self.detail, self.remedy = code, detail, remedy
+        self.code = code
+        self.detail = detail
+        self.remedy = remedy

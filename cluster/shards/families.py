@@ -53,7 +53,8 @@ def find_families(shard: int, before: Names, after: Names, elapsed_s: float) -> 
     families = []
     for names in group_names(by_name, after.links):
         resources = [resource for name in names for resource in by_name.get(name, ())]
-        queues, kinds = [each for each in resources if each.kind == "queue"], [each.kind for each in resources]
+        queues = [each for each in resources if each.kind == "queue"]
+        kinds = [each.kind for each in resources]
         families.append(
             Family(
                 shard,

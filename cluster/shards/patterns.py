@@ -21,7 +21,8 @@ def patterns_for(leaving: Iterable[str], staying: Iterable[str], *, has_invented
     With `has_invented`, a program that stays invents names, such as Celery's reply queues, which start with a UUID.
     Every prefix then has a separator, because one such as `e*` would take some of those names away.
     """
-    names, others = sorted(set(map(matched_name, leaving))), sorted(f"{matched_name(name)}-" for name in staying)
+    names = sorted(set(map(matched_name, leaving)))
+    others = sorted(f"{matched_name(name)}-" for name in staying)
 
     def is_safe(name: str, length: int) -> bool:
         return not has_invented or any(separator in name[:length] for separator in SEPARATORS)

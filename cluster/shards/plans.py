@@ -77,7 +77,8 @@ async def make_plan(router: ShardRouter, goal: Goal) -> ShardPlan:
     # Replicas can be moved while another shard is down, so that a second failure does not block the repair.
     families = [] if goal.kind in ("move", "drain") else await measure_families(router, goal.sample_s)
     spare_bytes = {node: resources[node].spare_bytes for node in usable if node in resources}
-    planner, notes = Planner(shard_map, spare_bytes, families), list[str]()
+    planner = Planner(shard_map, spare_bytes, families)
+    notes = list[str]()
     match goal.kind:
         case "balance":
             if (down := [node for node in usable if node not in resources]) or not usable:
@@ -161,7 +162,8 @@ def _source(shard_map: ShardMap, goal: Goal, families: Sequence[Family]) -> int:
     """Return the shard that gives up the goal's names: the one that has them now, or would get them."""
     if goal.shard is not None:
         return goal.shard
-    routes, is_match = Routes(shard_map.steps), matcher(goal.patterns)
+    routes = Routes(shard_map.steps)
+    is_match = matcher(goal.patterns)
     names = [name for family in families for name in family.names if is_match(name)]
     shards = sorted({routes.shard_of(name) for name in names or (each.replace("*", "") for each in goal.patterns)})
     if len(shards) > 1:
@@ -191,7 +193,8 @@ def _effects(
 ) -> list[Effect]:
     effects = []
     for task, size in zip(planned, sizes, strict=True):
-        before, shard_map = Routes(shard_map.steps), tasks.after(shard_map, [task])
+        before = Routes(shard_map.steps)
+        shard_map = tasks.after(shard_map, [task])
         is_match = matcher(task.patterns)
         moved = [each for each in families if before.shard_of(each.names[0]) == task.shard and is_match(each.names[0])]
         effects.append(Effect(task, moved, size))
@@ -199,8 +202,10 @@ def _effects(
 
 
 async def _quota_notes(router: ShardRouter, before: ShardMap, after: ShardMap, families: Sequence[Family]) -> list[str]:
-    names, spread = [name for family in families for name in family.names], []
-    old, new = Routes(before.steps), Routes(after.steps)
+    names = [name for family in families for name in family.names]
+    spread = []
+    old = Routes(before.steps)
+    new = Routes(after.steps)
     for quota in (await ask(router, 0, ListQuotas())).quotas:
         covered = [name for name in names if is_for_key(quota.pattern) or matches(quota.pattern, name)]
         if len(set(map(new.shard_of, covered))) > len(set(map(old.shard_of, covered))):
@@ -219,7 +224,9 @@ async def check_plan(router: ShardRouter, shard_map: ShardMap, planned: Sequence
     destinations = {node for task in planned for node in task.nodes} & nodes.keys()
     resources = await _node_resources(router, destinations, NODE_WAIT_S)
     origins = {shard: shard for shard in (0, *shard_map.shards)}
-    sizes, names, copied = dict[int, int](), dict[int, Names](), list[int]()
+    sizes = dict[int, int]()
+    names = dict[int, Names]()
+    copied = list[int]()
     for task in planned:
         tasks.check_task(shard_map, task, nodes)
         origin = origins[task.shard]
@@ -248,7 +255,8 @@ async def check_plan(router: ShardRouter, shard_map: ShardMap, planned: Sequence
 
 def _divide(names: Names, patterns: Sequence[str]) -> tuple[Names, Names]:
     """Return the names that stay, and those that `patterns` take away."""
-    leaves, parts = matcher(patterns), (Names([], []), Names([], []))
+    leaves = matcher(patterns)
+    parts = (Names([], []), Names([], []))
     for resource in names.resources:
         parts[bool(leaves(resource.name))].resources.append(resource)
     for link in names.links:

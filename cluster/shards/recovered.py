@@ -23,7 +23,8 @@ _log = structlog.get_logger()
 
 def map_after_recovery(shard_map: ShardMap, shard: int, members: Collection[str]) -> ShardMap | None:
     """Return the next map for a shard whose current members are `members`, or None if none is needed yet."""
-    change, replicas = shard_map.change, shard_map.shards[shard].replicas
+    change = shard_map.change
+    replicas = shard_map.shards[shard].replicas
     is_moving = change is not None and (change.task.kind, change.task.shard, change.phase) == ("move", shard, "decided")
     leaving = change.task.leaving if change is not None and is_moving else ""
     kept = {name: port for name, port in replicas.items() if name in members}
@@ -46,7 +47,8 @@ def map_after_recovery(shard_map: ShardMap, shard: int, members: Collection[str]
 
 async def drop_lost_replicas(router: ShardRouter, shard: int) -> None:
     """Update the map if `shard` was recovered by force. Raises `ClusterError`."""
-    shard_map, client = router.shard_map, router.client_of(shard)
+    shard_map = router.shard_map
+    client = router.client_of(shard)
     before = client.leader_report()
     if before is None or map_after_recovery(shard_map, shard, [each.name for each in before.members]) is None:
         return

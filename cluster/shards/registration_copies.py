@@ -31,7 +31,8 @@ class RegistrationCopier:
 
     async def repair(self, shard: int) -> None:
         """Add and delete a shard's copies, if a comparison is due."""
-        report, (term, compared_s) = self._router.client_of(shard).leader_report(), self._compared.get(shard, (0, -inf))
+        report = self._router.client_of(shard).leader_report()
+        (term, compared_s) = self._compared.get(shard, (0, -inf))
         if report is None or (report.term == term and time.monotonic() < compared_s + REPAIR_S):
             return
         with suppress(ClusterError):
@@ -40,7 +41,9 @@ class RegistrationCopier:
             self._compared[shard] = report.term, time.monotonic()
 
     async def _repair(self, shard: int, kind: Kind) -> None:
-        router, copies, originals = self._router, await self._read(shard, kind), await self._read(0, kind)
+        router = self._router
+        copies = await self._read(shard, kind)
+        originals = await self._read(0, kind)
         for name in copies.keys() - originals.keys():
             await router.submit_to(shard, DeleteRegistration(kind, name), timeout_ms=TIMEOUT_MS)
         for name in originals.keys() - copies.keys():
@@ -48,7 +51,8 @@ class RegistrationCopier:
             await router.submit_to(shard, put, timeout_ms=TIMEOUT_MS)
 
     async def _read(self, shard: int, kind: Kind) -> dict[str, Registration]:
-        found, after = dict[str, Registration](), ""
+        found = dict[str, Registration]()
+        after = ""
         while page := (await ask(self._router, shard, ListRegistrations(kind, after))).registrations:
             found |= {each.id: each for each in page}
             after = page[-1].id

@@ -139,7 +139,8 @@ def choose_ports(layout: Layout, task: Task, resources: Mapping[str, ResourcesRe
     Nodes on one host may have overlapping port ranges, so addresses are compared across all nodes. A removed node's
     replicas are still members of their shards, and the new node may have its host, so their ports are the last choice.
     """
-    shard_map, added = layout.shard_map, dict[str, int]()
+    shard_map = layout.shard_map
+    added = dict[str, int]()
     replicas = [(name, port) for name, port in shard_map.replicas.items() if node_of(name) in layout.nodes]
     taken = {*layout.nodes.values(), *(layout.address(name, port) for name, port in replicas)}
     orphaned = {port for name, port in shard_map.replicas.items() if node_of(name) not in layout.nodes}
@@ -157,7 +158,8 @@ def choose_ports(layout: Layout, task: Task, resources: Mapping[str, ResourcesRe
 async def shard_bytes(router: ShardRouter, shard: int) -> int:
     """Return the size of a copy of a shard: that of its smallest replica that is ready. Raises `ClusterError`."""
     client = router.client_of(shard)
-    found, reports = await client.resources(timeout_ms=TIMEOUT_MS), client.reports()
+    found = await client.resources(timeout_ms=TIMEOUT_MS)
+    reports = client.reports()
     sizes = [each.store_bytes for name, each in found.items() if name in reports and reports[name].trouble is None]
     if not sizes:
         raise ClusterError("not_done", f"no replica of shard {shard} is ready")
@@ -190,7 +192,8 @@ def nodes_of(shard_map: ShardMap, shard: int) -> list[str]:
 
 def begun(shard_map: ShardMap, added: dict[str, int]) -> ShardMap:
     """Return the map in which the first planned task is in progress."""
-    number, (task, *planned) = shard_map.changes + 1, shard_map.planned
+    number = shard_map.changes + 1
+    (task, *planned) = shard_map.planned
     drained = tuple(node for node in shard_map.drained if node not in task.nodes)
     return replace(
         shard_map, changes=number, change=Change(number, task, added), planned=tuple(planned), drained=drained
@@ -201,7 +204,9 @@ def decided(shard_map: ShardMap, founding: Founding | None = None) -> ShardMap:
     """Return the map in which the current change has taken effect, and can no longer be cancelled."""
     change = shard_map.change
     assert change is not None
-    task, shards, steps = change.task, dict(shard_map.shards), shard_map.steps
+    task = change.task
+    shards = dict(shard_map.shards)
+    steps = shard_map.steps
     if task.kind == "move":
         shards[task.shard] = replace(shards[task.shard], replicas=shards[task.shard].replicas | change.added)
     else:
@@ -221,7 +226,8 @@ def cancelled(shard_map: ShardMap, cause: str) -> ShardMap:
 
 def finished(shard_map: ShardMap) -> ShardMap:
     """Return the map after the current change, which retires the replicas that are no longer needed."""
-    change, shards = shard_map.change, dict(shard_map.shards)
+    change = shard_map.change
+    shards = dict(shard_map.shards)
     assert change is not None
     if (change.task.kind, change.phase) == ("move", "decided"):
         shard = shards[change.task.shard]

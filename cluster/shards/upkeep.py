@@ -46,7 +46,8 @@ class Upkeep:
     def __init__(self, router: ShardRouter) -> None:
         self._router = router
         self._quotas = QuotaCopier(router.ask_optional, router.recovery_count)
-        self._registrations, self._lost_changes = RegistrationCopier(router), LostChanges(router)
+        self._registrations = RegistrationCopier(router)
+        self._lost_changes = LostChanges(router)
         self._handover_s = time.monotonic()
 
     async def run(self) -> None:
@@ -71,8 +72,10 @@ class Upkeep:
     async def _align(self, shard: int) -> None:
         """Give a data shard the level of shard 0, and the addresses of nodes that have moved."""
         router = self._router
-        client, addresses = router.data_shards[shard], router.layout.group(shard)
-        report, directory = client.leader_report(), router.shard_0.leader_report()
+        client = router.data_shards[shard]
+        addresses = router.layout.group(shard)
+        report = client.leader_report()
+        directory = router.shard_0.leader_report()
         if report is None or directory is None:
             return
         with suppress(ClusterError):
@@ -85,7 +88,8 @@ class Upkeep:
                     await client.change_members("move", member.name, addresses[member.name], timeout_ms=SIDE_TIMEOUT_MS)
 
     def _spread_leaders(self) -> None:
-        leaders, candidates = dict[int, str](), dict[int, list[str]]()
+        leaders = dict[int, str]()
+        candidates = dict[int, list[str]]()
         for shard, client in self._router.data_shards.items():
             if (report := client.leader_report()) is not None:
                 leaders[shard] = report.node

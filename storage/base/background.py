@@ -73,7 +73,8 @@ class BackgroundTask(Generic[_T]):
         self._result: _T | None = None
         self._error: BaseException | None = None
         self._stopping = threading.Event()
-        self._due_s, self._begun_s = time.monotonic(), 0.0
+        self._due_s = time.monotonic()
+        self._begun_s = 0.0
         self._thread = threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
         self._thread.start()
 

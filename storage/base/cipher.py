@@ -19,7 +19,9 @@ KEY_BYTES = 32
 ID_BYTES = 8
 RECORDS_PER_SALT = 1 << 28
 
-_SALT_BYTES, _NONCE_BYTES, _TAG_BYTES = 8, 12, 16
+_SALT_BYTES = 8
+_NONCE_BYTES = 12
+_TAG_BYTES = 16
 _HEADER_BYTES = _SALT_BYTES + _NONCE_BYTES
 OVERHEAD_BYTES = _HEADER_BYTES + _TAG_BYTES
 _NONCE = Struct(f"{_NONCE_BYTES}s")
@@ -71,14 +73,16 @@ class Cipher:
 
     def _change_salt(self) -> None:
         salt = urandom(_SALT_BYTES)
-        self._current, self._records_left = (salt, self._for_salt(salt).encrypt), RECORDS_PER_SALT
+        self._current = (salt, self._for_salt(salt).encrypt)
+        self._records_left = RECORDS_PER_SALT
 
     def encrypt(self, context: bytes, data: bytes) -> bytes:
         """Return a record that decrypts only with the same `context`."""
         if self._records_left <= 0:
             self._change_salt()
         self._records_left -= 1
-        (salt, encrypt), nonce = self._current, urandom(_NONCE_BYTES)
+        (salt, encrypt) = self._current
+        nonce = urandom(_NONCE_BYTES)
         return salt + nonce + encrypt(nonce, data, context)
 
     def encrypt_pages(self, first: int, data: memoryview, page_bytes: int) -> list[bytes]:
@@ -87,7 +91,8 @@ class Cipher:
         if self._records_left < len(starts):
             self._change_salt()
         self._records_left -= len(starts)
-        (salt, encrypt), nonces = self._current, _NONCE.iter_unpack(urandom(_NONCE_BYTES * len(starts)))
+        (salt, encrypt) = self._current
+        nonces = _NONCE.iter_unpack(urandom(_NONCE_BYTES * len(starts)))
         return [
             salt + nonce + encrypt(nonce, data[start : start + page_bytes], number.to_bytes(8))
             for number, start, (nonce,) in zip(count(first), starts, nonces, strict=False)

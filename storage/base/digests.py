@@ -69,9 +69,11 @@ def digest_span(
         step_bytes += len(key) + len(value)
         if len(parts) >= 3 * STEP_RECORDS or step_bytes >= STEP_BYTES:
             digest.update(b"".join(parts))
-            total_records, total_bytes = total_records + len(parts) // 3, total_bytes + step_bytes
+            total_records = total_records + len(parts) // 3
+            total_bytes = total_bytes + step_bytes
             pause(step_bytes)
-            parts, step_bytes = [], 0
+            parts = []
+            step_bytes = 0
     digest.update(b"".join(parts))
     next_key = next((key for key, _ in found), b"") if span.records_max else b""
     return SpanDigest(applied, digest.digest(), next_key, total_records + len(parts) // 3, total_bytes + step_bytes)

@@ -95,7 +95,8 @@ def _build(
         key = find_key(directory, keys)
         if key == keys[0]:
             return False
-        files, witnessed = open_folder(directory / STORE / LOG, key), read_witness(directory / STORE)
+        files = open_folder(directory / STORE / LOG, key)
+        witnessed = read_witness(directory / STORE)
         log = DiskLog(files, state.checkpoint, witnessed=witnessed, segment_bytes=segment_bytes)
         # A new store would hide the evidence from which a starting replica learns that it may have lost entries.
         is_stateless = state.checkpoint.frame == 0 and log.last_index > 1
@@ -113,9 +114,13 @@ class _Copy:
     def __init__(
         self, state: LmdbState, log: DiskLog, tolerance: Tolerance, on_progress: Callable[[int], None]
     ) -> None:
-        self._state, self._log, self._on_progress = state, log, on_progress
-        self._live, self._applied = CheckpointLiveRanges(state.tables), (state.checkpoint.index, state.checkpoint.term)
-        salvage, log.tolerance = Salvage(log, self._live), tolerance
+        self._state = state
+        self._log = log
+        self._on_progress = on_progress
+        self._live = CheckpointLiveRanges(state.tables)
+        self._applied = (state.checkpoint.index, state.checkpoint.term)
+        salvage = Salvage(log, self._live)
+        log.tolerance = tolerance
         tolerance.are_messages_intact = lambda index: not salvage.damaged_messages(index)
         self._done_bytes = 0
         self._all_bytes = (
@@ -132,8 +137,11 @@ class _Copy:
         for each in (folder, folder / STATE, folder / LOG):
             ensure_private_folder(each)
         write_key_id(folder, key.id)
-        old, values, files = self._state, codec_for(key.state_key), open_folder(folder / LOG, key)
-        pause, known_cause = trimming(old.path, self._copied), self._log.tolerance.state_cause
+        old = self._state
+        values = codec_for(key.state_key)
+        files = open_folder(folder / LOG, key)
+        pause = trimming(old.path, self._copied)
+        known_cause = self._log.tolerance.state_cause
         copy_state(old.transaction, old.tables, folder / STATE / FILE, values, pause, known_cause)
         builder = LogBuilder(files, segment_bytes, self._applied, self._copied)
         builder.write_bodies(self._bodies())

@@ -27,8 +27,11 @@ class DiskSpace:
         bytes_max: int,
         segment_bytes: int,
     ) -> None:
-        self._directory, self._log, self._state = directory, log, state
-        self._bytes_max, self._segment_bytes = bytes_max, segment_bytes
+        self._directory = directory
+        self._log = log
+        self._state = state
+        self._bytes_max = bytes_max
+        self._segment_bytes = segment_bytes
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
         self.size_limit: int | None = None
@@ -63,7 +66,8 @@ class DiskSpace:
         If the disk has less free space than the store uses, this starts deleting a damaged store that was set aside.
         """
         spares = self._log.spares
-        used, surplus = self._log.used_bytes + self._state.used_bytes, spares.surplus_bytes
+        used = self._log.used_bytes + self._state.used_bytes
+        surplus = spares.surplus_bytes
         spare = surplus + min(spares.used_bytes - surplus, SPARES * self._state.reserved_bytes)
         disk_bytes = free_bytes(self._directory)
         self._remove_damaged_store_if_needed(disk_bytes)

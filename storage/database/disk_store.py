@@ -173,11 +173,13 @@ class DiskStore:
 
     def tolerate(self, tolerance: Tolerance) -> None:
         """Pass over the findings that `tolerance` dismisses, starting with `damage`. Raises `DamageError`."""
-        self._log.tolerance, tolerance.open_finding = tolerance, ""
+        self._log.tolerance = tolerance
+        tolerance.open_finding = ""
         tolerance.are_messages_intact = lambda index: not self.salvage.damaged_messages(index)
         entries = self.damage.entries if self.damage is not None else ()
         if entries and max(entries) <= self.checkpoint_index and all(map(tolerance.dismisses, entries)):
-            tolerance.open_finding, self.damage = str(self.damage), None
+            tolerance.open_finding = str(self.damage)
+            self.damage = None
 
     @property
     def is_stopped(self) -> bool:
@@ -375,7 +377,8 @@ class DiskStore:
         """Make the log durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
         self._writing = False
-        log, now_s = self._log, time.monotonic()
+        log = self._log
+        now_s = time.monotonic()
         if log.has_changes or now_s >= self._witness_due_s:
             # An empty frame proves that the previous one was durable, in case that one is damaged later.
             self._witness_due_s = now_s + WITNESS_FRAME_S if log.has_changes else inf
@@ -396,7 +399,8 @@ class DiskStore:
 
     @fail_stop
     def _checkpoint(self) -> None:
-        log, begun_s = self._log, time.monotonic()
+        log = self._log
+        begun_s = time.monotonic()
         self._state.write_checkpoint(log.describe_checkpoint(*self.applied))
         duration_s = time.monotonic() - begun_s
         self._checkpoint_policy.record_checkpoint(duration_s)

@@ -35,7 +35,9 @@ class LogEntryRepair:
 
     def __init__(self, log: DiskLog, state: LmdbState, write_checkpoint: Callable[[], None]) -> None:
         """`write_checkpoint` immediately writes a checkpoint, which records where the contiguous log starts."""
-        self._log, self._state, self._checkpoint = log, state, write_checkpoint
+        self._log = log
+        self._state = state
+        self._checkpoint = write_checkpoint
         self._live = CheckpointLiveRanges(state.tables)
         self.salvage = Salvage(log, self._live)
         self._has_unreadable_page = cache(log.has_unreadable_page)
@@ -44,7 +46,8 @@ class LogEntryRepair:
 
     def check(self) -> None:
         """Verify that a newly opened log has everything that the state needs. Raises `DamageError`."""
-        log, checkpoint_index = self._log, self._state.checkpoint.index
+        log = self._log
+        checkpoint_index = self._state.checkpoint.index
         if log.first_index > checkpoint_index + 1:
             raise DamageError(
                 f"the checkpoint ends at entry {checkpoint_index}, but the log starts at {log.first_index}"
@@ -123,7 +126,8 @@ class LogEntryRepair:
             return False
         if not (entry := self.damaged_entry(index)).ranges:
             return True
-        is_present, file = self._is_present(index), self._log.file_of(index)
+        is_present = self._is_present(index)
+        file = self._log.file_of(index)
         if is_present and len(self.salvage.read_unverified(entry)) == len(entry.ranges):
             return True
         is_in_file = is_present or (isinstance(file, LogSegment) and index < file.end)
@@ -140,12 +144,14 @@ class LogEntryRepair:
 
     def apply_patches(self, patches: list[Patch]) -> list[int]:
         """Repair entries durably, and return the indexes of those now intact."""
-        log, checkpoint_index = self._log, self._state.checkpoint.index
+        log = self._log
+        checkpoint_index = self._state.checkpoint.index
         repaired: list[int] = []
         applied: list[PartialEntry] = []
         recent: dict[int, bytes] = {}
         for patch in sorted(patches):
-            index, damaged_entry = patch.entry, self.damaged_entry(patch.entry)
+            index = patch.entry
+            damaged_entry = self.damaged_entry(patch.entry)
             if not damaged_entry.ranges:
                 repaired.append(index)
             elif patch.covers(damaged_entry):

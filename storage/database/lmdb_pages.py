@@ -18,7 +18,9 @@ HEADER = struct.Struct("<QHHHH")  # page number, unused, flags, end of the node 
 _META = struct.Struct("<16x 24x LHH QQQQ Q 48x QQ")  # page size, …, free-list root, last page, transaction id
 # In a leaf: value size (low, high), flags, key size. In a branch the first three hold the child's page number.
 NODE = struct.Struct("<HHHH")
-BRANCH, LEAF, OVERFLOW = 1, 2, 1
+BRANCH = 1
+LEAF = 2
+OVERFLOW = 1
 EMPTY = 2**64 - 1
 
 

@@ -66,7 +66,8 @@ def shrink(folder: Path) -> None:
 
     If the copy fails, for lack of space or any other reason, the state is unchanged. Raises `DamageError`.
     """
-    path, copy = folder / FILE, folder / f"{INCOMING}smaller.mdb"
+    path = folder / FILE
+    copy = folder / f"{INCOMING}smaller.mdb"
     size_min, in_use_max = SHRINK_BYTES
     if not path.exists() or (size := path.stat().st_size) < size_min:
         return
@@ -102,7 +103,9 @@ class LmdbState:
                 f"this process cannot map {map_bytes} bytes of address space (twice --store-bytes-max): lower "
                 "that setting (TRIMARAN_STORE_BYTES_MAX) or raise `ulimit -v`. The data is intact"
             ) from error
-        self._state, self._encode, self._decode = self.tables.state, values.encode, values.decode
+        self._state = self.tables.state
+        self._encode = values.encode
+        self._decode = values.decode
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         try:
@@ -220,7 +223,8 @@ class LmdbState:
         put_format(self._txn, self.tables, format_of(decode_level(self.get(LEVEL_KEY))))
         self._txn.commit()
         self._txn = self.tables.env.begin(write=True, buffers=True)
-        self.checkpoint, self.changes = checkpoint, 0
+        self.checkpoint = checkpoint
+        self.changes = 0
         self._resident.trim()
 
     def reserve(self, size: int) -> None:

@@ -31,7 +31,8 @@ IDENTITY_META = b"identity"
 CHECKPOINT_META = b"saved"
 KEY_ID_META = b"key"
 
-Error, NoMemoryError = lmdb.Error, lmdb.MemoryError
+Error = lmdb.Error
+NoMemoryError = lmdb.MemoryError
 _DAMAGE = (
     *(lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError),
     *(lmdb.IncompatibleError, lmdb.CursorFullError, lmdb.PageFullError, lmdb.ProblemError, lmdb.BadTxnError),
@@ -94,7 +95,8 @@ def failure(context: str, error: BaseException) -> StorageFailure:
 
 
 def _check_length(path: Path, env: lmdb.Environment) -> None:
-    last_page, page_bytes = env.info()["last_pgno"], env.stat()["psize"]
+    last_page = env.info()["last_pgno"]
+    page_bytes = env.stat()["psize"]
     if is_truncated(path, last_page, page_bytes):
         used_bytes = (last_page + 1) * page_bytes
         raise DamageError(f"{path} is truncated: it has {path.stat().st_size} bytes, but {used_bytes} were written")

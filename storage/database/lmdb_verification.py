@@ -21,7 +21,8 @@ _START = struct.Struct("<16x LL 16x L")  # magic number, format version, page si
 _FORMAT = (0xBEEFC0DE, 1)
 _TREE = struct.Struct("<4x HH 24x QQ")
 _OVERFLOW_HEADER = struct.Struct("<Q 2x HL")  # page number, flags, number of pages
-_OVERFLOW_PAGE, _NAMED_TREE = 4, 2
+_OVERFLOW_PAGE = 4
+_NAMED_TREE = 2
 _TREE_FLAGS, _INTEGER_KEYS = 0x7E, 0x08  # the free list's other flags are those of the environment
 _PAGE_SIZES = (4096, 8192, 16384, 32768)
 _DEPTH_MAX = 32
@@ -61,7 +62,8 @@ class _Verifier:
     """One pass over the trees of the latest transaction."""
 
     def __init__(self, pages: Pages, page_bytes: int) -> None:
-        self._pages, self._page_bytes = pages, page_bytes
+        self._pages = pages
+        self._page_bytes = page_bytes
         for number in (0, 1):
             start = _START.unpack(pages.read_bytes(number, _START.size))
             _require(start == (*_FORMAT, page_bytes), number, "has a wrong header")
@@ -102,7 +104,8 @@ class _Verifier:
         self, description: bytes, node_flags: tuple[int, ...] = (0, OVERFLOW), is_free_list: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records of a tree, and check that a search would find each of them."""
-        tree, count = _Tree(*_TREE.unpack(description)), 0
+        tree = _Tree(*_TREE.unpack(description))
+        count = 0
         has_right_flags = tree.flags & _TREE_FLAGS == _INTEGER_KEYS if is_free_list else not tree.flags
         _require(tree.depth <= _DEPTH_MAX and has_right_flags, tree.root, "is a root of another kind")
         previous = (b"", False)
@@ -126,7 +129,8 @@ class _Verifier:
         for position, (offset,) in enumerate(struct.iter_unpack("<H", page[HEADER.size : offsets_end])):
             low, middle, high, key_bytes = NODE.unpack_from(page, offset)
             end = offset + NODE.size + key_bytes
-            key, size = page[offset + NODE.size : end], low | middle << 16
+            key = page[offset + NODE.size : end]
+            size = low | middle << 16
             if kind == BRANCH:
                 if position:  # a search ignores the first key
                     yield number, key, None

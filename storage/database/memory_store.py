@@ -108,14 +108,15 @@ class MemoryStore:
         self._state = _Table(contents.checkpoint.records)
         self._keys = sorted(contents.checkpoint.records)
         self.applied = self._checkpoint_applied = contents.checkpoint.applied
-        self._log, self._metadata = _Table(contents.log), _Table(contents.metadata)
-        self._first_index, self._last_index = contents.first_index, contents.last_index
-        self._before_term, self.committed_index = contents.before_term, contents.committed_index
-        self._imported, self._imported_upto, self._min_snapshot_index = (
-            contents.imported,
-            contents.imported_upto,
-            contents.min_snapshot_index,
-        )
+        self._log = _Table(contents.log)
+        self._metadata = _Table(contents.metadata)
+        self._first_index = contents.first_index
+        self._last_index = contents.last_index
+        self._before_term = contents.before_term
+        self.committed_index = contents.committed_index
+        self._imported = contents.imported
+        self._imported_upto = contents.imported_upto
+        self._min_snapshot_index = contents.min_snapshot_index
         self.loss = self._stored_loss = contents.loss
         self.has_lost_data = bool(contents.loss)
         self._committed_bounds = self._bounds
@@ -126,7 +127,8 @@ class MemoryStore:
         self._used_bytes = sum(len(payload) for _, payload in contents.log.values())
         self._used_bytes += sum(len(key) + len(value) for key, value in contents.checkpoint.records.items())
         # As on disk, the first commit after opening writes a checkpoint.
-        self._writing, self._checkpoint_requested = False, True
+        self._writing = False
+        self._checkpoint_requested = True
         self._gone = ""
 
     @property
@@ -148,7 +150,8 @@ class MemoryStore:
         contents = self._committed()
         contents.last_index = last = min(contents.last_index, max(last_index, self.checkpoint_index))
         contents.log = {index: entry for index, entry in contents.log.items() if index <= last}
-        contents.committed_index, contents.loss = min(contents.committed_index, last), "the log was cut short"
+        contents.committed_index = min(contents.committed_index, last)
+        contents.loss = "the log was cut short"
         self._load(contents)
 
     def _committed(self) -> _Contents:
@@ -286,7 +289,8 @@ class MemoryStore:
         first = min(index, self.checkpoint_index + 1)
         if first > self._first_index:
             self._unneeded.update(range(self._first_index, first))
-            self._before_term, self._first_index = self.term(first - 1), first
+            self._before_term = self.term(first - 1)
+            self._first_index = first
 
     # --- local metadata -----------------------------------------------------------------------------------------------
 
@@ -345,7 +349,8 @@ class MemoryStore:
 
     def _checkpoint(self) -> None:
         self._state.commit()
-        self._checkpoint_applied, self._checkpoint_requested = self.applied, False
+        self._checkpoint_applied = self.applied
+        self._checkpoint_requested = False
         for index in sorted(self._unneeded):
             if index < self._first_index and self.first(ENTRIES + u64(index)) is None:
                 self._drop(index)
@@ -391,7 +396,9 @@ class MemoryStore:
     def start_body_read(self, after: int, size: int) -> MemoryBodyReader:
         """Read about `size` bytes of the entries after `after`: all of the contiguous log, and the live older ones."""
         found: Entries = {}
-        first, last, found_bytes = self._first_index, max(after, self.checkpoint_index), 0
+        first = self._first_index
+        last = max(after, self.checkpoint_index)
+        found_bytes = 0
         older = (index for index in _needed(self._state.committed()) if after < index < first)
         for index in chain(older, range(max(after + 1, first), last + 1)):
             if found_bytes >= size:
@@ -413,10 +420,8 @@ class MemoryStore:
 
     def _import(self, bodies: BodyBatch) -> None:
         self._imported |= _decode_entries(bodies.data)
-        self._imported_upto, self._min_snapshot_index = (
-            bodies.upto,
-            max(self._min_snapshot_index, bodies.min_snapshot_index),
-        )
+        self._imported_upto = bodies.upto
+        self._min_snapshot_index = max(self._min_snapshot_index, bodies.min_snapshot_index)
 
     def _lacks_bodies(self, checkpoint: _Checkpoint) -> bool:
         """Whether a snapshot needs bodies that are missing here or have a different fingerprint."""
@@ -429,16 +434,23 @@ class MemoryStore:
         return False
 
     def _discard_imported(self) -> None:
-        self._imported, self._imported_upto, self._min_snapshot_index = {}, 0, 0
+        self._imported = {}
+        self._imported_upto = 0
+        self._min_snapshot_index = 0
 
     def _replace(self, checkpoint: _Checkpoint) -> None:
         """Implement `SnapshotInstaller.finish`. The store must then be reopened with `crashed`."""
         assert not self._writing, "a snapshot must be installed between transactions"
         index, term = checkpoint.applied
-        local_log, needed = self._log.committed(), set(_needed(checkpoint.records))
-        first, last, before_term = index + 1, index, term
+        local_log = self._log.committed()
+        needed = set(_needed(checkpoint.records))
+        first = index + 1
+        last = index
+        before_term = term
         if self._first_index - 1 <= index <= self._last_index and self.term(index) == term:
-            first, last, before_term = self._first_index, self._last_index, self._before_term
+            first = self._first_index
+            last = self._last_index
+            before_term = self._before_term
         log = {each: entry for each, entry in local_log.items() if first <= each <= last or each in needed}
         log |= {each: entry for each, entry in self._imported.items() if each in needed and not first <= each <= last}
         self._load(_Contents(checkpoint, log, self._metadata.committed(), first, last, before_term, max(index, 0)))
@@ -516,7 +528,9 @@ class MemoryInstaller:
 
     def begin_state(self, size: int) -> None:
         """Start receiving a snapshot of `size` bytes."""
-        self._size, self._data, self._received = size, bytearray(), None
+        self._size = size
+        self._data = bytearray()
+        self._received = None
 
     def write(self, offset: int, data: bytes) -> None:
         """Append the next chunk of the snapshot."""
@@ -526,7 +540,8 @@ class MemoryInstaller:
 
     def check(self, applied: tuple[int, int]) -> None:
         """Verify the snapshot synchronously."""
-        encoded, checksum = bytes(self._data[:-_CHECKSUM_BYTES]), self._data[-_CHECKSUM_BYTES:]
+        encoded = bytes(self._data[:-_CHECKSUM_BYTES])
+        checksum = self._data[-_CHECKSUM_BYTES:]
         if len(self._data) != self._size or crc32(encoded) != int.from_bytes(checksum, "little"):
             raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
@@ -535,7 +550,8 @@ class MemoryInstaller:
             raise ValueError(
                 f"the snapshot is older than the local state: {applied[0]} is before {self._store.checkpoint_index}"
             )
-        self._received, self._applied = _decode_checkpoint(encoded), applied
+        self._received = _decode_checkpoint(encoded)
+        self._applied = applied
 
     @property
     def checked(self) -> bool:
@@ -556,7 +572,8 @@ class MemoryInstaller:
 
     def abandon(self) -> None:
         """Discard the snapshot, but keep the bodies for the next attempt."""
-        self._data, self._received = bytearray(), None
+        self._data = bytearray()
+        self._received = None
 
     def forget(self) -> None:
         """Discard both the snapshot and the bodies."""

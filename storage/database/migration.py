@@ -94,7 +94,9 @@ def migrate(
 
     Raises `UnusableError` (which leaves the data unchanged), `DamageError`, and LMDB or system errors.
     """
-    old, building, store = directory / FILE, directory / MIGRATING, directory / STORE
+    old = directory / FILE
+    building = directory / MIGRATING
+    store = directory / STORE
     if old.exists():
         if store.exists() or (building / FILE).exists():
             raise UnusableError(
@@ -190,7 +192,10 @@ class _Migration:
     """Builds the new store. The state comes first, because it determines which old entries are live."""
 
     def __init__(self, old: Path, building: Path, segment_bytes: int, on_progress: Progress) -> None:
-        self._path, self._building, self._segment_bytes, self._on_progress = old, building, segment_bytes, on_progress
+        self._path = old
+        self._building = building
+        self._segment_bytes = segment_bytes
+        self._on_progress = on_progress
         self._done_bytes = self._all_bytes = 0
 
     def run(self, identity: str, on_migration: Callable[[int, int], None]) -> None:
@@ -218,7 +223,8 @@ class _Migration:
             put_meta(state.transaction, state.tables, IDENTITY_META, identity.encode())
             self._convert(old, state)
             before = old.applied[0]
-            live, tail = CheckpointLiveRanges(state.tables), range(before + 1, old.last_index + 1)
+            live = CheckpointLiveRanges(state.tables)
+            tail = range(before + 1, old.last_index + 1)
             self._all_bytes = live_bytes(live, before) + sum(old.unchecked_entry(index)[0].size for index in tail)
             self._check_space(self._all_bytes + self._all_bytes // 8 + 2 * self._segment_bytes)
             builder = LogBuilder(Folder(self._building / LOG), self._segment_bytes, old.applied, self._copied)

@@ -18,7 +18,9 @@ from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
 from trimaran.storage.log.format import Fingerprint, encode_fingerprint
 
-_CHUNK, _ENTRY, _QUEUE = b"c", keys.ENTRIES, b"n"
+_CHUNK = b"c"
+_ENTRY = keys.ENTRIES
+_QUEUE = b"n"
 
 Record = tuple[bytes, bytes]
 Entry = tuple[Fingerprint, memoryview]

@@ -21,7 +21,8 @@ class Salvage:
     """Reads and combines damaged copies of entries. Messages are those of the last checkpoint."""
 
     def __init__(self, log: DiskLog, live: CheckpointLiveRanges) -> None:
-        self._log, self._live = log, live
+        self._log = log
+        self._live = live
 
     def live_messages(self, index: int) -> set[int]:
         """Return the live messages of an entry, each as the offset of its table row."""
@@ -59,7 +60,8 @@ class Salvage:
             row = slice(location.row, location.row + ROW_BYTES)
             data = slice(location.place, location.place + location.size)
             intact = next((each for each in payloads if is_intact_message(each[row], each[data])), best)
-            best[row], best[data] = intact[row], intact[data]
+            best[row] = intact[row]
+            best[data] = intact[data]
         fragments = [(offset, bytes(best[offset : offset + size])) for offset, size in entry.ranges]
         return Patch(entry.entry, entry.fingerprint, fragments)
 

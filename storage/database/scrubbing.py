@@ -47,13 +47,18 @@ def start_check(log: DiskLog, live: CheckpointLiveRanges, pace: Pace) -> Backgro
     files, end = log.files, log.written_index + 1  # the newest file keeps growing during the scrub
 
     def work(pause: Pause) -> SpanDigest:
-        step, cause, dismissed, damaged = in_steps(pause), "", "", list[int]()
+        step = in_steps(pause)
+        cause = ""
+        dismissed = ""
+        damaged = list[int]()
         for file in files:
             found: Iterable[int]
             try:
-                found, read_error = file.check(pause), ""
+                found = file.check(pause)
+                read_error = ""
             except (DamageError, OSError) as error:
-                found, read_error = _needed(log, live, file, end), f"{file.name} cannot be read: {error}"
+                found = _needed(log, live, file, end)
+                read_error = f"{file.name} cannot be read: {error}"
             for index in found:
                 is_needed = index < end and (index >= log.first_index or live.first(index) == index)
                 if is_needed and log.is_read_from(file, index):

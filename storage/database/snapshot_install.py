@@ -66,14 +66,18 @@ class DiskSnapshotInstaller:
         fail: Callable[[BaseException], StorageFailure],
     ) -> None:
         """`available_bytes` returns the space left in the store. `fail` stops the store."""
-        self._log, self._state, self._available_bytes, self._fail = log, state, available_bytes, fail
+        self._log = log
+        self._state = state
+        self._available_bytes = available_bytes
+        self._fail = fail
         self._folder = state.path.parent
         self._size = self._offset = 0
         self._trailer = Trailer(0)
         self._applied = (0, 0)
         self._file_index = FileIndex()
         self._descriptor = -1
-        self._path, self._replacing = Path(), threading.Lock()
+        self._path = Path()
+        self._replacing = threading.Lock()
         self._checks: list[BackgroundTask[None]] = []
         """The task that verifies the snapshot, preceded by those of earlier snapshots that have not exited yet."""
         self._is_checking = False
@@ -97,7 +101,8 @@ class DiskSnapshotInstaller:
     @property
     def _local_index(self) -> int:
         """The checkpoint index or, if the state was lost, the last index that the log records as committed."""
-        log, checkpoint_index = self._log, self._state.checkpoint.index
+        log = self._log
+        checkpoint_index = self._state.checkpoint.index
         return (
             checkpoint_index if log.first_index <= checkpoint_index + 1 else max(log.commit_index, log.first_index - 1)
         )
@@ -153,8 +158,10 @@ class DiskSnapshotInstaller:
             return tempfile.mkstemp(".mdb", INCOMING, self._folder)
 
         self._descriptor, path = self._run(create)
-        self._path, self._size = Path(path), size
-        self._offset, self._trailer = 0, Trailer(size)
+        self._path = Path(path)
+        self._size = size
+        self._offset = 0
+        self._trailer = Trailer(size)
 
     def write(self, offset: int, data: bytes) -> None:
         """Append the next chunk of the snapshot."""
@@ -175,7 +182,8 @@ class DiskSnapshotInstaller:
         self._check_age(applied[0])
         if not (self._log.contains_entry(*applied) or applied[0] <= self.bodies_upto):
             raise ValueError(f"bodies are missing after entry {self.bodies_upto}")
-        self._applied, self._is_checking = applied, False
+        self._applied = applied
+        self._is_checking = False
         self._run_import(self._log.body_import.finish)
 
     def _check_age(self, index: int) -> None:
@@ -202,7 +210,9 @@ class DiskSnapshotInstaller:
 
     def _check(self, pause: Pause) -> None:
         """Read the whole snapshot. Raises `ValueError` if it is damaged, incompatible or not the announced one."""
-        path, applied, file_index = self._path, self._applied, self._file_index
+        path = self._path
+        applied = self._applied
+        file_index = self._file_index
         values = codec_for(self._trailer.state_key)
         try:
             snapshot = open_tables(path, 2 * max(self._size, READ_BYTES), shared=False, values=values)
@@ -252,7 +262,8 @@ class DiskSnapshotInstaller:
     def finish(self) -> None:
         """Replace the store's state with the verified snapshot."""
         assert self.checked, "the snapshot has not been verified"
-        log, local = self._log, self._state
+        log = self._log
+        local = self._state
         checkpoint = log.describe_checkpoint(*self._applied)
         if not log.contains_entry(*self._applied):
             checkpoint = replace(checkpoint, snapshot=log.reset_after(*self._applied), before_first=self._applied)

@@ -40,7 +40,8 @@ class SnapshotReader:
     """An open snapshot. Use `read_snapshot`."""
 
     def __init__(self, path: Path, tables: Tables) -> None:
-        self._tables, self._trim = tables, trimming(path)
+        self._tables = tables
+        self._trim = trimming(path)
         self._live = CheckpointLiveRanges(tables)
 
     def has_live_entry(self, first: int, last: int) -> bool:
@@ -64,7 +65,8 @@ class SnapshotReader:
     def summarize(self) -> StateSummary:
         """Read and verify every record."""
         clock_ms = queues = messages = 0
-        level, has_data_shards = decode_level(None), False
+        level = decode_level(None)
+        has_data_shards = False
 
         def verified() -> Iterator[tuple[bytes, bytes]]:
             nonlocal clock_ms, level, queues, messages, has_data_shards

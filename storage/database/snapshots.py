@@ -46,7 +46,8 @@ class Trailer:
     def take_from(self, offset: int, chunk: bytes) -> bytes:
         """Return the next chunk of the snapshot without its part of the trailer."""
         end = max(0, self.offset - offset)
-        self._checksum, self.data = crc32(chunk[:end], self._checksum), self.data + chunk[end:]
+        self._checksum = crc32(chunk[:end], self._checksum)
+        self.data = self.data + chunk[end:]
         return chunk[:end]
 
     @property
@@ -81,7 +82,8 @@ def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> Snaps
 
     def fill(descriptor: int) -> None:
         try:
-            needed_bytes, available = used_bytes(txn, tables.state), free_bytes(directory)
+            needed_bytes = used_bytes(txn, tables.state)
+            available = free_bytes(directory)
             if available - needed_bytes < max(needed_bytes, reserve_bytes):  # this replica's own needs have priority
                 raise SnapshotError(
                     f"not enough disk space for a snapshot of {needed_bytes} bytes: {available} are free"
@@ -102,8 +104,10 @@ class SnapshotFile:
         """Start creating the snapshot. `fill` is called in a thread to write it to a descriptor."""
         self._directory = directory
         self._applied = applied
-        self._fill, self._state_key = fill, state_key
-        self._file_bytes, self._trailer = 0, b""
+        self._fill = fill
+        self._state_key = state_key
+        self._file_bytes = 0
+        self._trailer = b""
         self._descriptor = -1
         self._is_closed = False
         self._work = BackgroundTask("store-snapshot", self._create, UNTHROTTLED)
@@ -118,7 +122,8 @@ class SnapshotFile:
                     checksum = crc32(data, checksum)
                     offset += len(data)
                     pause(len(data))
-                self._file_bytes, self._trailer = offset, _encode_trailer(checksum, self._state_key)
+                self._file_bytes = offset
+                self._trailer = _encode_trailer(checksum, self._state_key)
                 self._descriptor = os.dup(file.fileno())
                 return offset + len(self._trailer)
         finally:

@@ -49,7 +49,9 @@ def copy_state(
 
     target = open_tables(path, 4 * (copy_bytes(txn, source) + _TRANSACTION_BYTES), shared=False, values=values)
     try:
-        step, records, is_done = in_steps(trimming(path, pause)), iter(txn.cursor(db=source.state)), False
+        step = in_steps(trimming(path, pause))
+        records = iter(txn.cursor(db=source.state))
+        is_done = False
         while not is_done:
             with target.env.begin(write=True, buffers=True) as out:
                 size = 0

@@ -31,7 +31,8 @@ def find_segment_bytes(directory: Path) -> int | None:
 
 def finish_conversion(directory: Path) -> None:
     """Complete a conversion that has reached its commit point, and delete any other. Hold the directory's lock."""
-    building, folder = directory / CONVERTING, directory / STORE
+    building = directory / CONVERTING
+    folder = directory / STORE
     if store_folder(directory) == building:
         if folder.exists():
             raise UnusableError(
@@ -56,7 +57,8 @@ def open_checked_state(directory: Path, keys: Sequence[StorageKey], map_bytes: i
     """Open a state, and check its format and key. A lost key marker is restored from the state's own record."""
     state = LmdbState(directory / STORE / STATE, map_bytes, store_codec(directory, keys))
     try:
-        txn, tables = state.transaction, state.tables
+        txn = state.transaction
+        tables = state.tables
         formats.check(get_format(txn, tables) or formats.FORMAT_MIN)
         key_id = (get_meta(txn, tables, KEY_ID_META) or b"").decode()
         if key_id in ("", tables.values.key_id):
@@ -91,7 +93,8 @@ def open_state(directory: Path, identity: str, bytes_max: int, keys: Sequence[St
     shrink(folder / STATE)
     state = open_checked_state(directory, keys, 2 * bytes_max)
     try:
-        txn, tables = state.transaction, state.tables
+        txn = state.transaction
+        tables = state.tables
         owner = (get_meta(txn, tables, IDENTITY_META) or b"").decode()
         check_identity(directory, owner, identity)
         if not get_format(txn, tables) or owner != identity:

@@ -13,7 +13,9 @@ class StoreRepair:
     """Implements `storage.base.protocols.EntryRepair` for a `DiskStore`."""
 
     def __init__(self, repair: LogEntryRepair, guard: FailStop, is_in_tick: Callable[[], bool]) -> None:
-        self._repair, self._guard, self._is_in_tick = repair, guard, is_in_tick
+        self._repair = repair
+        self._guard = guard
+        self._is_in_tick = is_in_tick
 
     @fail_stop
     def damaged_entry(self, index: int) -> DamagedEntry:

@@ -26,7 +26,8 @@ class Budget:
     __slots__ = ("_is_out_of_time", "left")
 
     def __init__(self, steps: int = MATCHING_STEPS_MAX, is_over: Callable[[], bool] = lambda: False) -> None:
-        self.left, self._is_out_of_time = steps, is_over
+        self.left = steps
+        self._is_out_of_time = is_over
 
     def spend(self, steps: int) -> None:
         """Subtract completed steps."""

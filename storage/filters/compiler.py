@@ -67,7 +67,8 @@ class _Compiler:
     """Compiles one filter, counting its keys and wildcard stars against the limits."""
 
     def __init__(self, on: FilterScope, *, has_paths: bool) -> None:
-        self._on, self._has_paths = on, has_paths
+        self._on = on
+        self._has_paths = has_paths
         self._keys = 0
         self._stars = 0
 

@@ -298,7 +298,8 @@ def _numeric(argument: Any, position: str) -> Test:
         raise FilterError(position, "bad_range", 'numeric takes ["=", 5], [">", 5] or [">", 5, "<=", 8]')
     bounds: list[tuple[Callable[[Any, Any], bool], Number]] = []
     for at in range(0, len(argument), 2):
-        sign, limit = argument[at], argument[at + 1]
+        sign = argument[at]
+        limit = argument[at + 1]
         allowed = ("<", "<=") if at else ("=", ">", ">=", "<", "<=") if len(argument) == 2 else (">", ">=")
         if sign not in allowed:
             raise FilterError(f"{position}/{at}", "bad_range", f"expected one of {' '.join(allowed)}")
@@ -325,7 +326,9 @@ def _cidr(argument: Any, position: str) -> Network:
 
 def _parts(pattern: str, position: str) -> list[str]:
     """Split a wildcard pattern at its unescaped stars."""
-    parts, after_star, characters = [""], False, iter(pattern)
+    parts = [""]
+    after_star = False
+    characters = iter(pattern)
     for at, character in enumerate(characters):
         if character == "*":
             if after_star:

@@ -176,9 +176,13 @@ class KeyCheck:
     """A key with conditions. An object counts as a missing value, and an array is tested element by element."""
 
     def __init__(self, key: str, conditions: Conditions, position: str, wanted: str) -> None:
-        self._key, self.names = key, frozenset((key,))
-        self._test, self._absent, self.cost = conditions.test, conditions.absent, conditions.cost
-        self._reads, self._folds = conditions.reads, conditions.folds
+        self._key = key
+        self.names = frozenset((key,))
+        self._test = conditions.test
+        self._absent = conditions.absent
+        self.cost = conditions.cost
+        self._reads = conditions.reads
+        self._folds = conditions.folds
         self._position = position
         self._wanted = wanted
 
@@ -218,7 +222,8 @@ class ObjectCheck:
     """A key with a nested filter. It applies to the object there, to each object of an array, or else to `{}`."""
 
     def __init__(self, key: str, check: Check) -> None:
-        self._key, self.names = key, frozenset((key,))
+        self._key = key
+        self.names = frozenset((key,))
         self._check = check
         self.cost = check.cost
 

@@ -45,7 +45,8 @@ class _PassBudget:
 
     def __init__(self, budget: Budget) -> None:
         self._budget = budget
-        self._messages, self._bytes = INDEXING_MESSAGES_MAX, INDEXING_BYTES_MAX
+        self._messages = INDEXING_MESSAGES_MAX
+        self._bytes = INDEXING_BYTES_MAX
         self._begun = self._is_first = False
 
     def read(self, size: int) -> None:
@@ -73,7 +74,9 @@ class _Progress:
     """Progress through a chunk: messages before `position` are done, and that one is done for `filters` indexes."""
 
     def __init__(self, chunk_id: int, index: int, filter_indexes: list[int]) -> None:
-        self.chunk_id, self.index, self.filter_indexes = chunk_id, index, filter_indexes
+        self.chunk_id = chunk_id
+        self.index = index
+        self.filter_indexes = filter_indexes
         self.position = self.filters = self.pass_count = 0
         self.matches: dict[int, int] = {}
         self.given_up: dict[int, int] = {}
@@ -82,7 +85,8 @@ class _Progress:
     def from_record(cls, found: PartlyIndexed) -> _Progress:
         """Resume from the progress that an earlier leader stored."""
         progress = cls(found.chunk_id, found.index, found.filter_indexes)
-        progress.position, progress.given_up = found.position, dict(found.given_up)
+        progress.position = found.position
+        progress.given_up = dict(found.given_up)
         progress.matches = {number: bits_of(bitmap) for number, bitmap in found.matches.items()}
         return progress
 
@@ -127,7 +131,8 @@ class Indexer:
             return None
         self._last = queue.number
         if (level := read_level(self._state)) != self._level:
-            self._level, self._filters = level, {}
+            self._level = level
+            self._filters = {}
         pass_budget = _PassBudget(budget)
         for partly in queue.partly_indexed:
             self._progress.setdefault((queue.number, partly.index > 0), _Progress.from_record(partly))
@@ -171,7 +176,8 @@ class Indexer:
         """Match new and edited chunks against all filter indexes."""
         numbers = [filter_index.number for filter_index in queue.filter_indexes]
         for key, value in self._state.scan(keys.unindexed_prefix(queue.number), keys.u64(1)):
-            chunk_id, index = keys.read_u64(key[5:]), keys.read_u64(value)
+            chunk_id = keys.read_u64(key[5:])
+            index = keys.read_u64(value)
             chunk = records.decode_chunk(self._state.get(keys.chunk_key(queue.number, chunk_id)) or b"")
             yield [self._match_chunk(queue, chunk_id, chunk, index, numbers, pass_budget)], 0
 
@@ -180,12 +186,14 @@ class Indexer:
         behind = [filter_index for filter_index in queue.filter_indexes if filter_index.is_behind]
         if not behind:
             return
-        since, end = min(each.indexed_id for each in behind), max(each.until_id for each in behind)
+        since = min(each.indexed_id for each in behind)
+        end = max(each.until_id for each in behind)
         for key, value in self._state.scan(keys.chunk_prefix(queue.number), keys.u64(since)):
             chunk_id = keys.read_u64(key[5:])
             if chunk_id >= end:
                 break
-            chunk, found = records.decode_chunk(value), list[Matched]()
+            chunk = records.decode_chunk(value)
+            found = list[Matched]()
             numbers = [each.number for each in behind if each.indexed_id <= chunk_id < each.until_id]
             if self._state.get(keys.unindexed_key(queue.number, chunk_id)) is not None:
                 pass_budget.read(0)  # `_match_new` will match it against all indexes
@@ -219,7 +227,8 @@ class Indexer:
         """Match the rest of a chunk, updating `progress`. Raises `_OutOfBudgetError`."""
         for at, part in _live_messages(self._state, chunk, progress.position):
             if at > progress.position:  # the messages in between have been removed
-                progress.position, progress.filters = at, 0
+                progress.position = at
+                progress.filters = 0
             pass_budget.read(len(part.data))
             view = MessageView(part)
             for number in progress.filter_indexes[progress.filters :]:
@@ -234,7 +243,8 @@ class Indexer:
                     progress.matches[number] = progress.matches.get(number, 0) | 1 << at
                 if verdict.given_up:
                     progress.given_up[number] = chunk_id + at
-            progress.position, progress.filters = at + 1, 0
+            progress.position = at + 1
+            progress.filters = 0
 
     def _filter(self, queue: Queue, number: int, pass_budget: _PassBudget) -> Filter | None:
         """Return the compiled filter of an index, or None if this version cannot compile it. It then matches
@@ -261,6 +271,7 @@ def _evaluate(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchR
 def _live_messages(state: State, chunk: Chunk, position: int) -> Iterator[tuple[int, StoredMessage]]:
     """Yield the chunk's live messages with their positions, starting at `position`."""
     for segment in chunk.segments:
-        first, end = max(position, segment.first), segment.first + segment.count
+        first = max(position, segment.first)
+        end = segment.first + segment.count
         if first < end:
             yield from enumerate(read_messages(state, chunk, first, end), first)

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from trimaran.storage.limits import ROUTING_CHARACTERS_MAX, ROUTING_WORDS_MAX
 
-ONE, ANY = "*", "#"
+ONE = "*"
+ANY = "#"
 
 
 class PatternError(Exception):
@@ -90,7 +91,9 @@ class Pattern:
 
     def matches(self, key: str) -> bool:
         """Whether a routing key, which must be valid, matches."""
-        by_word, any_word, loops = self._by_word, self._any_word, self._loops
+        by_word = self._by_word
+        any_word = self._any_word
+        loops = self._loops
         states = 1
         for word in _words(key):
             states = (states & (by_word.get(word, 0) | any_word)) << 1 | (states & loops)

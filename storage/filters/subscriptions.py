@@ -60,7 +60,8 @@ class SubscriptionTable:
     """The compiled subscriptions of a topic, as of the topic's `version` and the cluster's `level`."""
 
     def __init__(self, version: int, level: int) -> None:
-        self.version, self.level = version, level
+        self.version = version
+        self.level = level
         self.bytes = 0
         """Estimated memory use."""
         self.subscriptions: dict[str, Subscription] = {}
@@ -70,7 +71,8 @@ class SubscriptionTable:
 
     def add(self, subscription: Subscription, previous: SubscriptionTable | None) -> int:
         """Add a subscription, reusing its compiled filter from `previous` if unchanged. Returns the cost in steps."""
-        name, steps = subscription.name, _PATTERN_STEPS
+        name = subscription.name
+        steps = _PATTERN_STEPS
         self.subscriptions[name] = subscription
         self.bytes += _SUBSCRIPTION_BYTES + len(subscription.filter)
         if subscription.pattern == PENDING_PATTERN and is_subscription_queue(subscription.queue):
@@ -94,7 +96,8 @@ class SubscriptionTable:
         """
         matches: dict[str, list[tuple[int, int]]] = {}
         routed: dict[str, list[str]] = {}
-        total, steps_left = publish.count * (1 + publish.enveloped), PUBLISH_STEPS_MAX
+        total = publish.count * (1 + publish.enveloped)
+        steps_left = PUBLISH_STEPS_MAX
         parts = messages_between(block, total, 0, publish.count) if self._filters else None
         for position in range(publish.count):
             key = publish.routing_keys[position] if publish.routing_keys else ""
@@ -117,7 +120,8 @@ class SubscriptionTable:
                     _add(matches.setdefault(name, []), position)
                 if steps >= _BUDGET_CHECK_STEPS:
                     budget.spend(steps)
-                    steps_left, steps = steps_left - steps, 0
+                    steps_left = steps_left - steps
+                    steps = 0
                     if steps_left < 0:
                         raise MatchingTooLongError
                     if budget.is_spent:
@@ -132,10 +136,12 @@ class SubscriptionTable:
         """Report for each subscription, sorted by name, whether a message matches and why not. Queues are not
         checked.
         """
-        routed, message = set(self._index.match(routing_key)), MessageView(part)
+        routed = set(self._index.match(routing_key))
+        message = MessageView(part)
         verdicts = []
         for name, subscription in sorted(self.subscriptions.items()):
-            why, filter_ = "", self._filters.get(name)
+            why = ""
+            filter_ = self._filters.get(name)
             budget.spend(_PATTERN_STEPS)
             if name in self._broken:
                 why = f"this node cannot compile its pattern or filter: {self._broken[name]}"
@@ -174,7 +180,8 @@ def compile_subscriptions(
     table = SubscriptionTable(topic.version, read_level(state))
     if previous is not None and previous.level != table.level:
         previous = None
-    prefix, start = keys.subscription_prefix(topic.number), b""
+    prefix = keys.subscription_prefix(topic.number)
+    start = b""
     while (found := state.first(prefix, start)) is not None:
         budget.spend(table.add(records.decode_subscription(found[1]), previous))
         start = found[0][len(prefix) :] + b"\0"

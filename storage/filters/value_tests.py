@@ -128,7 +128,8 @@ def wildcard(parts: list[str]) -> Test:
             return False
         if not value.endswith(last):
             return False
-        at, end = len(first), len(value) - len(last)
+        at = len(first)
+        end = len(value) - len(last)
         for find, characters in middle:
             found = find(value, at, end)
             if found < 0:

@@ -44,8 +44,12 @@ class BodyExport:
         self, file_index: FileIndex, live: LiveRanges, first_index: int, after: int, size: int, tolerance: Tolerance
     ) -> None:
         """`first_index` is the oldest entry that may still be replicated."""
-        self._file_index, self._live, self._first_index = file_index, live, first_index
-        self._after, self._size, self._tolerance = after, size, tolerance
+        self._file_index = file_index
+        self._live = live
+        self._first_index = first_index
+        self._after = after
+        self._size = size
+        self._tolerance = tolerance
         self._spans: list[tuple[int, int, LogFile]] = []
         self._last = max(after, live.index)
         for first, end, file in file_index.spans(after + 1):
@@ -59,7 +63,9 @@ class BodyExport:
     def read(self, pause: Pause) -> BodyBatch:
         """Read the batch. Raises `DamageError` if any data is damaged."""
         found: list[PartialEntry] = []
-        size, upto, step = 0, self._last, in_steps(pause)
+        size = 0
+        upto = self._last
+        step = in_steps(pause)
         for span in self._spans:
             try:
                 for entry in self._needed(*span):

@@ -33,7 +33,8 @@ def write_compacted(
     files: Files, number: int, entries: list[PartialEntry], coverage: list[IndexRange]
 ) -> CompactedFile | None:
     """Synchronously write a few entries to a new compacted file. Returns None if the disk is full."""
-    name, file = f"{number:08}.{SPARE_SUFFIX}", None
+    name = f"{number:08}.{SPARE_SUFFIX}"
+    file = None
     try:
         file = files.create(name, files.page_bytes)
         writer = CompactedFileWriter(file, number)
@@ -77,7 +78,9 @@ class BodyImport:
     ) -> None:
         """`recycle` is called with the (name, size) of files that are no longer needed."""
         self._recycle = recycle
-        self._files, self._numbers, self._file_bytes = files, numbers, file_bytes
+        self._files = files
+        self._numbers = numbers
+        self._file_bytes = file_bytes
         self.imported = imported
         self.upto = imported[-1].coverage[-1][1] - 1 if imported else 0
         """Index up to which all needed bodies have been received."""
@@ -103,7 +106,8 @@ class BodyImport:
         """Queue the next batch, to be written in the background."""
         if bodies.upto > bodies.after:
             self._queued.append(bodies)
-            self.upto, self.min_snapshot_index = bodies.upto, max(self.min_snapshot_index, bodies.min_snapshot_index)
+            self.upto = bodies.upto
+            self.min_snapshot_index = max(self.min_snapshot_index, bodies.min_snapshot_index)
             self._poll()
 
     def finish(self) -> None:
@@ -164,7 +168,9 @@ class BodyImport:
             unused.append((self._open_file.name, self._open_file.written_bytes))
             self._open_file = None
         self._recycle(unused)
-        self.imported, self.upto, self.min_snapshot_index = [], 0, 0
+        self.imported = []
+        self.upto = 0
+        self.min_snapshot_index = 0
 
     def close(self) -> None:
         """Stop writing."""

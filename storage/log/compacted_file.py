@@ -75,7 +75,8 @@ class CompactedFile:
         self.min_snapshot_index = coverage.min_snapshot_index
         self._files = files
         self.number = footer.number
-        self._rows_position, self._count = footer.rows_position, footer.count
+        self._rows_position = footer.rows_position
+        self._count = footer.count
 
     def fingerprint(self, index: int) -> Fingerprint | None:
         """Return the fingerprint of the entry at `index`, or None if the file does not have it."""
@@ -87,7 +88,8 @@ class CompactedFile:
 
         Raises `DamageError`.
         """
-        begin, stop = self._row_position(first), self._row_position(end)
+        begin = self._row_position(first)
+        stop = self._row_position(end)
         for batch in range(begin, stop, COMPACTED_ROW_BYTES * _ROWS):
             rows = read(self._files, self.name, min(COMPACTED_ROW_BYTES * _ROWS, stop - batch), batch)
             for position in range(0, len(rows), COMPACTED_ROW_BYTES):
@@ -104,7 +106,8 @@ class CompactedFile:
     def checked(self, index: int, ranges: list[ByteRange]) -> tuple[Fingerprint, list[Fragment]]:
         """Return an entry's fingerprint and the given ranges, after verifying the fragments that contain them."""
         found: list[Fragment] = []
-        start, data = -1, b""
+        start = -1
+        data = b""
         for offset, size in ranges:
             if not start <= offset <= start + len(data) - size:  # one fragment may hold thousands of ranges
                 fingerprint, position, start, length, crc = self._find_fragment(index, offset, size)
@@ -125,7 +128,8 @@ class CompactedFile:
         found = _cached_table(self, index)
         slot = -1 if found is None else bisect_right(found.starts, offset) - 1
         if found is not None and slot >= 0:
-            start, (position, end) = found.starts[slot], found.positions[slot : slot + 2]
+            start = found.starts[slot]
+            (position, end) = found.positions[slot : slot + 2]
             if offset + size <= start + end - position:
                 return found.fingerprint, position, start, end - position, found.crcs[slot]
         raise DamageError(f"bytes {offset} to {offset + size} of log entry {index} are missing", [index])

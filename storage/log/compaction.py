@@ -145,12 +145,14 @@ class Compaction:
         if len(small) < MERGE_FACTOR:
             small.clear()
         for file in sorted(self._sources, key=lambda file: (file not in small, file.measured_by))[:FILES_MEASURED_MAX]:
-            live_bytes, self._current = 0, file
+            live_bytes = 0
+            self._current = file
             for span in self._sources[file]:
                 for _, ranges in self._live.ranges(*span):
                     live_bytes += COMPACTED_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
                     step(0)
-            file.live_bytes, file.measured_by = live_bytes, self._number
+            file.live_bytes = live_bytes
+            file.measured_by = self._number
         return next(
             filter(None, (self._choose_sparse(live_share_max, small) for live_share_max in self._live_share_max)), []
         )

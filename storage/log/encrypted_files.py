@@ -20,7 +20,8 @@ from trimaran.storage.log.format import PAGE_BYTES, UNREADABLE, padding
 DATA_BYTES = PAGE_BYTES - OVERHEAD_BYTES
 """The size of a page's contents."""
 
-_UNWRITTEN_PAGE, _ZEROS = bytes(PAGE_BYTES), bytes(DATA_BYTES)
+_UNWRITTEN_PAGE = bytes(PAGE_BYTES)
+_ZEROS = bytes(DATA_BYTES)
 _UNREADABLE_DATA = (UNREADABLE * DATA_BYTES)[:DATA_BYTES]
 
 
@@ -47,12 +48,14 @@ class EncryptedFile:
     page_bytes = DATA_BYTES
 
     def __init__(self, file: File, cipher: Cipher) -> None:
-        self._file, self._cipher = file, cipher
+        self._file = file
+        self._cipher = cipher
 
     def pread(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes at `position`."""
         first, skipped = divmod(position, DATA_BYTES)
-        stored, cipher = self._file.pread(_on_disk(skipped + size), first * PAGE_BYTES), self._cipher
+        stored = self._file.pread(_on_disk(skipped + size), first * PAGE_BYTES)
+        cipher = self._cipher
         ends = enumerate(range(PAGE_BYTES, len(stored) + 1, PAGE_BYTES), first)
         data = b"".join([_decrypt(cipher, number, stored[end - PAGE_BYTES : end]) for number, end in ends])
         return data[skipped : skipped + size]
@@ -87,7 +90,8 @@ class EncryptedFiles:
     page_bytes = DATA_BYTES
 
     def __init__(self, files: Files, cipher: Cipher) -> None:
-        self._files, self._cipher = files, cipher
+        self._files = files
+        self._cipher = cipher
 
     def sizes(self) -> dict[str, int]:
         """Return the size of each file, by name."""

@@ -72,8 +72,10 @@ class FileIndex:
 
     def _put(self, first: int, end: int, file: LogFile | None) -> None:
         after = self.find(end)
-        firsts, files = list(self._ranges[0]), list(self._ranges[1])
-        start, stop = bisect_left(firsts, first), bisect_right(firsts, end)
+        firsts = list(self._ranges[0])
+        files = list(self._ranges[1])
+        start = bisect_left(firsts, first)
+        stop = bisect_right(firsts, end)
         firsts[start:stop] = first, end
         files[start:stop] = file, after
         for slot in (start + 2, start + 1, start):
@@ -96,11 +98,13 @@ class FileIndex:
 
     def contiguous_start(self, since: int) -> int:
         """Return the first index, not before `since`, of the unbroken chain of segments that ends with the newest."""
-        first, later = END, None
+        first = END
+        later = None
         for start, _, file in reversed(list(self.spans(since))):
             if not isinstance(file, LogSegment) or start < since or (later is not None and not _precedes(file, later)):
                 break
-            first, later = start, file
+            first = start
+            later = file
         return first
 
 

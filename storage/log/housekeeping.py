@@ -74,7 +74,9 @@ class Housekeeping:
 
     def __init__(self, log: DiskLog, live: LiveRanges, reserve_bytes: int) -> None:
         """`reserve_bytes` is the available space below which messages are rejected."""
-        self._log, self._live, self._reserve_bytes = log, live, reserve_bytes
+        self._log = log
+        self._live = live
+        self._reserve_bytes = reserve_bytes
         self._filling: BackgroundTask[None] | None = None
         self._compacting: tuple[BackgroundTask[None], Compaction] | None = None
         self._sweep: _Sweep | None = None
@@ -103,7 +105,8 @@ class Housekeeping:
     def _forget_failures(self) -> None:
         """Forget the failures of files that are gone, or that compaction has not chosen again for a long time."""
         if self._failures:
-            files, since_s = set(self._log.files), monotonic() - 2 * RETRY_MAX_S
+            files = set(self._log.files)
+            since_s = monotonic() - 2 * RETRY_MAX_S
             self._failures = {
                 file: failure for file, failure in self._failures.items() if file in files and failure.at_s > since_s
             }
@@ -159,11 +162,13 @@ class Housekeeping:
         self._log.finish_compaction(compaction)
         if compaction.compacted is not None:
             self.compacted_bytes += compaction.size
-            self._sweep, self._has_reclaimed = None, True
+            self._sweep = None
+            self._has_reclaimed = True
             return
         self._sweep.runs += 1
         if self._sweep.runs >= compaction.runs_per_sweep:
-            self._sweep.ended_s, self._has_reclaimed = monotonic(), False
+            self._sweep.ended_s = monotonic()
+            self._has_reclaimed = False
 
     def _is_backing_off(self, *, is_low_on_space: bool) -> bool:
         last = self._sweep

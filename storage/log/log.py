@@ -120,7 +120,8 @@ class DiskLog:
         # Start a new segment after a restart, unless spares are missing: on a full disk, a few restarts would use up
         # the last one.
         self._needs_new_segment = not (self.spares.missing > 0 and found.can_append)
-        self._since, self.first_index = found.since, found.first_index
+        self._since = found.since
+        self.first_index = found.first_index
         self._snapshot = found.snapshot
         self._before_term = found.before_term
         self._next_index = found.next_index
@@ -253,7 +254,9 @@ class DiskLog:
         remain damaged.
         """
         assert not self._fingerprints, "entries must be repaired between ticks"
-        first, fingerprints, new_payloads = min(payloads), [], []
+        first = min(payloads)
+        fingerprints = []
+        new_payloads = []
         for index in range(first, self._next_index):
             fingerprint = self.fingerprint(index)
             assert fingerprint is not None, "the log must have no gaps"
@@ -262,7 +265,9 @@ class DiskLog:
                 new_payloads.append(payloads[index] if index in payloads else self.read(index, 0, fingerprint.size))
             except DamageError:
                 new_payloads.append(bytes(fingerprint.size))
-        self._next_index, self._fingerprints, self._payloads = first, fingerprints, new_payloads
+        self._next_index = first
+        self._fingerprints = fingerprints
+        self._payloads = new_payloads
         self.write(self.commit_index)
         self.sync()
 
@@ -323,7 +328,9 @@ class DiskLog:
         self.frame += 1
         segment.append(self.frame, commit_index, self._fingerprints, self._payloads, metadata)
         self._next_index = segment.end
-        self._fingerprints, self._payloads, self._changed_metadata = [], [], {}
+        self._fingerprints = []
+        self._payloads = []
+        self._changed_metadata = {}
 
     @_fail_stop
     def sync(self) -> None:
@@ -339,7 +346,8 @@ class DiskLog:
             self._segment.complete()
         before_term = self.term(self._next_index - 1)
         number = next(self._numbers)
-        first, frame = self._next_index, self.frame + 1
+        first = self._next_index
+        frame = self.frame + 1
         header = SegmentHeader(
             number, self._salt(), first, before_term, self._since, frame, self._metadata, self._snapshot
         )
@@ -350,7 +358,8 @@ class DiskLog:
         position = HEADER_PAGES * self._files.page_bytes
         self._segment = LogSegment(self._files, header, size, header.first, bytearray(), position)
         self._file_index.add_segment(self._segment)
-        self._needs_new_segment, self.first_frame = False, frame
+        self._needs_new_segment = False
+        self.first_frame = frame
         return self._segment
 
     # --- files and disk space -----------------------------------------------------------------------------------------

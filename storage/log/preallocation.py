@@ -138,7 +138,8 @@ class SparePool:
             self._written += 1
 
     def _write(self, name: str, pause: Pause) -> None:
-        file, size = self._files.open(name), _PAGES_PER_WRITE * self._files.page_bytes
+        file = self._files.open(name)
+        size = _PAGES_PER_WRITE * self._files.page_bytes
         for position in range(0, self._size, size):
             file.write_zeros(min(size, self._size - position), position)
             file.sync()

@@ -34,11 +34,17 @@ class LogBuilder:
         self, files: Files, segment_bytes: int, applied: tuple[int, int], on_copied: Callable[[int], None]
     ) -> None:
         """`applied` is the state's last (index, term). `on_copied` is called with the size of each write."""
-        self._files, self._segment_bytes, self._applied, self._on_copied = files, segment_bytes, applied, on_copied
+        self._files = files
+        self._segment_bytes = segment_bytes
+        self._applied = applied
+        self._on_copied = on_copied
 
     def write_bodies(self, entries: Iterable[PartialEntry]) -> None:
         """Write the live parts of the applied entries, which are given in order."""
-        writer, number, first, written_bytes = None, 0, 1, 0
+        writer = None
+        number = 0
+        first = 1
+        written_bytes = 0
         for entry in entries:
             if writer is None:
                 number += 1
@@ -48,7 +54,9 @@ class LogBuilder:
             written_bytes += size
             if written_bytes >= self._segment_bytes:
                 writer.finish([(first, entry.index + 1)])
-                writer, first, written_bytes = None, entry.index + 1, 0
+                writer = None
+                first = entry.index + 1
+                written_bytes = 0
         if writer is not None:
             writer.finish([(first, self._applied[0] + 1)])
         self._files.sync_names()

@@ -201,7 +201,8 @@ def _open_segments(
         InstalledSnapshot(*newest.snapshot) if newest and newest.snapshot else None
     )
     _build_file_index(list(reversed(segments)), found.snapshot, found)
-    found.metadata, found.frame = dict(checkpoint.metadata), checkpoint.frame
+    found.metadata = dict(checkpoint.metadata)
+    found.frame = checkpoint.frame
     if newest is not None:
         _read_newest(newest, *scans[0], checkpoint, found)
     elif has_had_frames:
@@ -227,11 +228,13 @@ def _read_newest(
     header: SegmentHeader, segment: LogSegment, scanned: Scan, checkpoint: Checkpoint, found: RecoveredLog
 ) -> None:
     """Recover from the newest segment's header and frames whatever is newer than the checkpoint."""
-    found.newest, found.next_index = segment, segment.end
+    found.newest = segment
+    found.next_index = segment.end
     if scanned.is_truncated or scanned.missing_frame > checkpoint.frame:
         found.loss = found.loss or f"writes that were synced are missing in or after {segment.name}"
     if checkpoint.frame < header.frame:
-        found.metadata, found.frame = dict(header.metadata), header.frame - 1
+        found.metadata = dict(header.metadata)
+        found.frame = header.frame - 1
     for frame in scanned.frames:
         if frame.number > found.frame:
             found.metadata |= frame.metadata
@@ -253,7 +256,8 @@ def _set_log_bounds(checkpoint: Checkpoint, found: RecoveredLog, has_damaged_fil
         found.since = found.newest.header.since
         found.first_index = found.file_index.contiguous_start(found.since)
         if found.first_index <= checkpoint.before_first[0] + 1:
-            found.first_index, found.before_term = checkpoint.before_first[0] + 1, checkpoint.before_first[1]
+            found.first_index = checkpoint.before_first[0] + 1
+            found.before_term = checkpoint.before_first[1]
         else:
             found.before_term = _term_before(found.file_index, found.first_index)
     has_unknown = any(

@@ -76,7 +76,8 @@ class LogSegment:
         """Live bytes when compaction last measured the file. The true number can only decrease."""
         self.measured_by = 0
         """Number of the compaction that measured it, or 0."""
-        self._files, self._page_bytes = files, files.page_bytes
+        self._files = files
+        self._page_bytes = files.page_bytes
         self._rows = rows
         self._position = position
         self._latest: dict[int, tuple[Fingerprint, int]] = {}
@@ -127,7 +128,8 @@ class LogSegment:
     def complete(self) -> None:
         """Write the rows and the footer, and sync. Nothing can be appended afterwards."""
         assert self._rows is not None, "the segment is already completed"
-        file, number = self._files.open(self.name), self.header.number
+        file = self._files.open(self.name)
+        number = self.header.number
         footer = Footer(number, self._position, self.end - self.first)
         # A file that was cut short grows again, or its footer would overwrite a frame.
         needed_bytes = self._position + _trailer_bytes(footer.count, self._page_bytes)
@@ -135,7 +137,8 @@ class LogSegment:
         file.pwritev([self._rows], self._position)
         file.pwritev([encode_record(footer, self.header.salt, 0, self._page_bytes)], self.size - self._page_bytes)
         file.sync()
-        self._rows, self._latest = None, {}
+        self._rows = None
+        self._latest = {}
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -257,7 +260,9 @@ def scan(data: memoryview, header: SegmentHeader, durable: int, page_bytes: int,
         durable = max(durable, frames[-1].number - 1)
         if frames[-1].number > durable and _damaged(data, frames[-1]):
             frames.pop()  # torn: the start of the frame reached the disk, but not all of its payloads
-    rows, end, number = bytearray(), header.first, header.frame
+    rows = bytearray()
+    end = header.first
+    number = header.frame
     damaged: dict[int, Fingerprint] = {}
     missing_frame = 0
     for frame in frames:
@@ -285,7 +290,9 @@ def scan(data: memoryview, header: SegmentHeader, durable: int, page_bytes: int,
 def _frames(data: memoryview, header: SegmentHeader, page_bytes: int, step: Pause) -> list[Frame]:
     """Return all valid frames, skipping any invalid pages between them."""
     found: list[Frame] = []
-    position, number, index = HEADER_PAGES * page_bytes, header.frame, header.first
+    position = HEADER_PAGES * page_bytes
+    number = header.frame
+    index = header.first
     while position < len(data):
         step(0)
         frame = decode_frame(data, header.salt, position, page_bytes)
@@ -293,7 +300,9 @@ def _frames(data: memoryview, header: SegmentHeader, page_bytes: int, step: Paus
             position += page_bytes
             continue
         found.append(frame)
-        position, number, index = frame.end, frame.number + 1, frame.first + len(frame.fingerprints)
+        position = frame.end
+        number = frame.number + 1
+        index = frame.first + len(frame.fingerprints)
     return found
 
 

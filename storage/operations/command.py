@@ -54,7 +54,8 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
 
     def required_rights(self) -> list[Need]:
         """Return the rights that an access key needs. The right to administer applies to the whole cluster."""
-        right, field = self.traits.right, self.traits.scope.field
+        right = self.traits.right
+        field = self.traits.scope.field
         return [Need(right, getattr(self, field) if field and right is not Right.ADMINISTER else None)]
 
     @property

@@ -326,7 +326,8 @@ def decode_items(data: bytes | memoryview, offset: int = 0) -> Iterator[tuple[It
         if len(view) - offset < ITEM_HEADER.size:
             raise ValueError("an item is truncated")
         session, seq, operation_bytes, block_bytes = ITEM_HEADER.unpack_from(view, offset)
-        start, block_start = offset, offset + ITEM_HEADER.size + operation_bytes
+        start = offset
+        block_start = offset + ITEM_HEADER.size + operation_bytes
         offset = block_start + block_bytes
         if offset > len(view):
             raise ValueError("an item is truncated")

@@ -79,7 +79,8 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
 
     def required_rights(self) -> list[Need]:
         """Also require the right to send to a new dead-letter queue, because the cluster will send there."""
-        before, to = self.instead_of, self.settings.dead_letter_queue
+        before = self.instead_of
+        to = self.settings.dead_letter_queue
         if to is None or (before is not None and before.dead_letter_queue == to):
             return [Need(Right.MANAGE, self.queue)]
         return [Need(Right.MANAGE, self.queue), Need(Right.SEND, to)]

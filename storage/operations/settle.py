@@ -51,7 +51,8 @@ def spans_of(claims: Iterable[Claim]) -> set[int]:
 
 
 def _cost_of_claims(operation: Ack | Extend, layout: QueueLayout) -> int:
-    queue, claims = operation.queue, operation.claims
+    queue = operation.queue
+    claims = operation.claims
     records = [1 if each.count == 1 else layout.count_records(queue, each.message_id, each.count) for each in claims]
     spans = len(spans_of(claims)) if len(records) > 1 else 0
     return max(sum(records), SPAN_COST * spans) + len(operation.notes)

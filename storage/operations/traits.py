@@ -89,7 +89,9 @@ class CommandTraits(Traits, frozen=True, kw_only=True):
 
 def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> None:
     """Raise `TypeError` unless the class itself declares traits of the `expected` type that fit its fields."""
-    name, fields, traits = operation.__name__, operation.__struct_fields__, vars(operation).get("traits")
+    name = operation.__name__
+    fields = operation.__struct_fields__
+    traits = vars(operation).get("traits")
     if type(traits) is not expected:
         raise TypeError(f"{name} has no traits. Add traits = {expected.__name__}(...) to its class.")
     if traits.scope.field and traits.scope.field not in fields:

@@ -11,7 +11,9 @@ from trimaran.storage.operations.aws import AwsState, AwsStateWithSequences, Sig
 
 def aws_state(state: State) -> AwsState:
     """Read the shared values. A state from store format 2 reached level 8 by its migration, without a raise."""
-    raised, migration, key = state.get(keys.UPGRADE_TIME_KEY), find_migration(state), state.get(keys.SIGNING_KEY)
+    raised = state.get(keys.UPGRADE_TIME_KEY)
+    migration = find_migration(state)
+    key = state.get(keys.SIGNING_KEY)
     upgraded_ms = keys.read_u64(raised) if raised else migration.adopted_ms if migration else 0
     signing_key = None if key is None else records.decode_signing_key(key)
     if read_level(state) < SEQUENCE_NUMBERS_LEVEL:
@@ -22,7 +24,8 @@ def aws_state(state: State) -> AwsState:
 
 def signing_keys(state: State) -> SigningKeyList:
     """Read the signing keys. Expired certificates are included until the next key is added."""
-    unsealed, sealed = state.get(keys.SIGNING_KEY), state.get(keys.SEALED_SIGNING_KEYS)
+    unsealed = state.get(keys.SIGNING_KEY)
+    sealed = state.get(keys.SEALED_SIGNING_KEYS)
     return SigningKeyList(
         records.decode_signing_key(unsealed) if unsealed else None,
         records.decode_sealed_signing_keys(sealed) if sealed else [],

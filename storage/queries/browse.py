@@ -48,7 +48,8 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
         return Refused(QUEUE_NOT_FOUND)
     total = getattr(queue, query.state) if query.state else queue.ready + queue.leased + queue.delayed + queue.dead
     found: list[MessageSummary] = []
-    cost, bytes_left = 0, READ_BYTES_MAX
+    cost = 0
+    bytes_left = READ_BYTES_MAX
     for resume, chunk_id, chunk in _steps(state, queue, query) if total else ():
         if cost >= SCAN_COST_MAX and resume != (query.after_ms, query.after_id):
             return Browsed(found, total, resume)
@@ -106,7 +107,8 @@ def _end_of_dead(state: State, queue: Queue) -> int:
 
 
 def _by_due_time(state: State, queue: Queue, query: BrowseByState) -> Iterator[_Step]:
-    found, number = find_chunk(state, queue, query.after_id + 1), keys.u32(queue.number)
+    found = find_chunk(state, queue, query.after_id + 1)
+    number = keys.u32(queue.number)
     start = query.after_ms, query.after_id + 1 if found is None else found[0]
     own = _timers(state, keys.lane_prefix(keys.lane_of(keys.TIMER_CHUNK, number)), number, start)
     shared = _timers(state, keys.lane_prefix(keys.OLD_LANE), keys.TIMER_CHUNK + number, start)
@@ -127,11 +129,13 @@ def _timers(state: State, prefix: bytes, marker: bytes, start: _Place) -> Iterat
     due_ms, chunk_id = start
     while found := state.first(prefix, keys.u64(due_ms) + marker + keys.u64(chunk_id)):
         rest = found[0][len(prefix) :]
-        due_ms, subject = keys.read_u64(rest[:8]), rest[8:]
+        due_ms = keys.read_u64(rest[:8])
+        subject = rest[8:]
         if subject.startswith(marker):
             chunk_id = keys.read_u64(subject[len(marker) :])
         else:
-            due_ms, chunk_id = due_ms + (subject > marker), 0
+            due_ms = due_ms + (subject > marker)
+            chunk_id = 0
         yield due_ms, chunk_id
         chunk_id += 1
 
@@ -145,7 +149,8 @@ def _selected(
     after = query.after_id if due_ms == query.after_ms else 0
     for segment in chunk.segments if is_ascending else reversed(chunk.segments):
         if _matches(queue, query, segment) and (not is_timed or segment.due_ms == due_ms):
-            first, end = segment.first, segment.first + segment.count
+            first = segment.first
+            end = segment.first + segment.count
             if is_ascending:
                 positions = range(max(first, after + 1 - chunk_id), end)
             else:

@@ -30,18 +30,23 @@ def answer(state: State, query: SearchContent) -> ContentFound | Refused:
     # Most bodies are JSON, in which "Zoë" may be written "Zo\u00eb".
     spellings = sorted({text.encode().lower() for text in (query.text, json.dumps(query.text)[1:-1])})
     found: list[FoundMessage] = []
-    upto, looked, bytes_left = query.after, 0, SCAN_BYTES_MAX
+    upto = query.after
+    looked = 0
+    bytes_left = SCAN_BYTES_MAX
     for number, (chunk_id, chunk, segment) in enumerate(segments_after(state, queue, query.after)):
         if number == SCAN_SEGMENTS_MAX or looked == SCAN_MESSAGES_MAX or bytes_left <= 0:
             return ContentFound(found, upto, False)
-        first, end = max(segment.first, upto + 1 - chunk_id), segment.first + segment.count
+        first = max(segment.first, upto + 1 - chunk_id)
+        end = segment.first + segment.count
         sizes = message_sizes(chunk, first, min(end - first, SCAN_MESSAGES_MAX - looked))
         count, taken_bytes = fitting(sizes, bytes_left, at_least=1)
         key = "" if chunk.extras is None else chunk.extras.key
         for message_id, message in enumerate(read_messages(state, chunk, first, first + count), chunk_id + first):
             if excerpt := _excerpt(_content(message, key), spellings):
                 found.append(FoundMessage(queue.name, message_id, state_of(segment), chunk.sent_ms, "content", excerpt))
-        upto, looked, bytes_left = chunk_id + first + count - 1, looked + count, bytes_left - taken_bytes
+        upto = chunk_id + first + count - 1
+        looked = looked + count
+        bytes_left = bytes_left - taken_bytes
         if first + count < end:
             return ContentFound(found, upto, False)
     return ContentFound(found, upto, True)

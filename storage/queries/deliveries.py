@@ -52,7 +52,8 @@ class DeliveryReader:
         tokens: list[int] = []
         runs: list[tuple[Chunk, int, int]] = []
         for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
-            first_id, end_id = taken.message_id, taken.message_id + taken.count
+            first_id = taken.message_id
+            end_id = taken.message_id + taken.count
             while first_id < end_id:  # the chunk may have been split since
                 found = self._chunk_of(queue, first_id)
                 if found is None:
@@ -92,7 +93,9 @@ class DeliveryReader:
         """Return an outcome with only the intact `messages`, to be read again, and queue a nack for the garbled
         ones.
         """
-        intact, kinds, claims = Received(outcome.token, outcome.until_ms, [], tokens=[]), map(type, messages), []
+        intact = Received(outcome.token, outcome.until_ms, [], tokens=[])
+        kinds = map(type, messages)
+        claims = []
         for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
             for message_id in range(taken.message_id, taken.message_id + taken.count):
                 if next(kinds) is GarbledMessage:

@@ -15,7 +15,10 @@ from trimaran.storage.work.backup import is_skipped
 MOVES_MAX = 16
 """Maximum moves through which a message is followed. Redriven dead letters can move in a cycle."""
 
-FORGOTTEN, PURGED, NEVER_SENT, DELETED = "forgotten", "purged", "unborn", "deleted"
+FORGOTTEN = "forgotten"
+PURGED = "purged"
+NEVER_SENT = "unborn"
+DELETED = "deleted"
 
 
 def not_found(state: State, queue: Queue, message_id: int) -> Refused:
@@ -42,7 +45,8 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     message_id = query.message_id or _last_with_key(state, queue, query.key)
     if not message_id:
         return Refused(MESSAGE_NOT_FOUND)
-    found, note = find_message(state, queue, message_id), _find_note(state, queue, message_id)
+    found = find_message(state, queue, message_id)
+    note = _find_note(state, queue, message_id)
     text = None if note is None else note.text
     if found is None:
         final_state = _final_state(state, queue, message_id)
@@ -70,7 +74,8 @@ def _final_state(state: State, queue: Queue, message_id: int) -> FinalState:
     end = _final_event(state, queue, message_id)
     if end.what != history.MOVED:
         return FinalState(end.what, end.at_ms, end.why)
-    there, place = end, ""
+    there = end
+    place = ""
     for _ in range(MOVES_MAX):
         target = find_queue(state, there.who)
         if target is None or target.created_ms > there.at_ms:
@@ -110,7 +115,8 @@ def _find_history(state: State, queue: Queue, message_id: int) -> tuple[History,
     found = state.floor(keys.history_prefix(queue.number), keys.u64(message_id))
     if found is None:
         return None
-    chunk_id, kept = keys.read_u64(found[0][5:]), records.decode_history(found[1])
+    chunk_id = keys.read_u64(found[0][5:])
+    kept = records.decode_history(found[1])
     if message_id >= chunk_id + kept.count:
         return None
     position = message_id - chunk_id

@@ -21,8 +21,11 @@ def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refuse
         return Refused(QUEUE_NOT_FOUND)
     prefix = keys.lane_prefix(keys.lane_of(keys.TIMER_CHUNK, keys.u32(queue.number)))
     consumers = set(query.consumers)
-    claims, unseen, looked_at = list[Claim](), queue.leased if consumers else 0, 0
-    expiries, resume = list[int](), None
+    claims = list[Claim]()
+    unseen = queue.leased if consumers else 0
+    looked_at = 0
+    expiries = list[int]()
+    resume = None
     for key, _ in state.scan(prefix, query.start):
         if not unseen:  # the remaining timers are those of delays, of which there may be millions
             break

@@ -73,7 +73,8 @@ def _page(
         end = min(segment.first + segment.count, first + limit - len(listed))
         sizes = message_sizes(chunk, first, end - first)
         count, taken_bytes = fitting(sizes, bytes_left, at_least=0 if listed else 1)
-        end, bytes_left = first + count, bytes_left - taken_bytes
+        end = first + count
+        bytes_left = bytes_left - taken_bytes
         listed.extend(message_info(chunk_id, chunk, segment, position) for position in range(first, end))
         chosen.extend(read_messages(state, chunk, first, end))
         if len(listed) >= limit or bytes_left <= 0 or end < segment.first + segment.count:
@@ -133,7 +134,8 @@ def _reasons(
     if segment.due_ms == DEAD:
         yield Reason("dead", 0, segment.dead.reason if segment.dead else "")
         return
-    now_ms, settings = clock_ms(state), queue.settings
+    now_ms = clock_ms(state)
+    settings = queue.settings
     if segment.due_ms:
         yield Reason("delayed", segment.due_ms)
     if settings.paused:
@@ -157,7 +159,8 @@ def _group_reasons(
     state: State, queue: Queue, chunk_id: int, chunk: Chunk, position: int, now_ms: int
 ) -> Iterator[Reason]:
     assert chunk.extras is not None
-    settings, name = queue.settings, chunk.extras.group
+    settings = queue.settings
+    name = chunk.extras.group
     record = state.get(keys.group_key(queue.number, name))
     if record is None:
         return

@@ -50,7 +50,8 @@ def _info(state: State, target: PushTarget) -> PushTargetInfo:
 def _list(
     state: State, query: ListPushTargets | ListHttpSubscriptions, prefix: str, is_wanted: Callable[[str], object]
 ) -> PushTargetList:
-    found, bytes_left = list[PushTargetInfo](), LIST_BYTES_MAX
+    found = list[PushTargetInfo]()
+    bytes_left = LIST_BYTES_MAX
     for key, record in state.scan(keys.PUSH_TARGETS, max(query.after, prefix).encode()):
         name = key[len(keys.PUSH_TARGETS) :].decode()
         if len(found) >= query.limit or bytes_left <= 0 or not name.startswith(prefix):

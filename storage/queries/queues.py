@@ -65,7 +65,8 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
     queue = find_queue(state, name)
     if queue is None or queue.settings.paused:
         return Receivable(0)
-    settings, changes_ms = queue.settings, 0
+    settings = queue.settings
+    changes_ms = 0
     if receive is None or not receive.filter:
         messages = queue.ready - queue.grouped_ready + queue.marks
     else:
@@ -127,7 +128,8 @@ def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
 
 def _common_prefix(patterns: Sequence[str]) -> str:
     """Return a prefix shared by all names that match any of the patterns."""
-    shared, last = min(patterns, default="").partition("*")[0], max(patterns, default="")
+    shared = min(patterns, default="").partition("*")[0]
+    last = max(patterns, default="")
     while not last.startswith(shared):
         shared = shared[:-1]
     return shared
@@ -155,7 +157,8 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
         info = _info(queue)
         if query.oldest:
             oldest_ms, read_bytes = _oldest(state, queue)
-            info, bytes_left = msgspec.structs.replace(info, oldest_ms=oldest_ms), bytes_left - read_bytes
+            info = msgspec.structs.replace(info, oldest_ms=oldest_ms)
+            bytes_left = bytes_left - read_bytes
         queues.append(info)
     return QueueList(queues)
 
@@ -166,7 +169,8 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
     The bytes are counted as for `LIST_BYTES_MAX`. Marks sort by rank, then by send order. Once a chunk has been ready
     since it was sent, no later chunk of its rank has waited longer, unless it was requeued more than once.
     """
-    prefix, start = keys.ready_prefix(queue.number), b""
+    prefix = keys.ready_prefix(queue.number)
+    start = b""
     # Level 7 overlooks blocked groups, so that all nodes of a cluster with mixed releases report the same age.
     oldest_ms, read_bytes = (
         _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= BLOCKED_GROUPS_AGE_LEVEL else (0, 0)
@@ -177,7 +181,8 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
             break
         rank, chunk_id = keys.read_ready(found[0])
         record = state.get(keys.chunk_key(queue.number, chunk_id)) or b""
-        chunk, read_bytes = records.decode_chunk(record), read_bytes + LIST_RECORD_BYTES + len(record)
+        chunk = records.decode_chunk(record)
+        read_bytes = read_bytes + LIST_RECORD_BYTES + len(record)
         since_ms = [segment.ready_ms or chunk.sent_ms for segment in chunk.segments if not segment.due_ms]
         oldest_ms = min(since_ms) if not oldest_ms else min(oldest_ms, *since_ms)
         is_first = chunk.sent_ms in since_ms
@@ -187,9 +192,11 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
 
 def _oldest_by_id(state: State, queue: Queue) -> tuple[int, int]:
     """Like `_oldest`, but among the lowest ids. This finds ready messages whose group is blocked and has no mark."""
-    since_ms, read_bytes = list[int](), 0
+    since_ms = list[int]()
+    read_bytes = 0
     for _, record in islice(state.scan(keys.chunk_prefix(queue.number)), OLDEST_LOOKED_AT):
-        chunk, read_bytes = records.decode_chunk(record), read_bytes + LIST_RECORD_BYTES + len(record)
+        chunk = records.decode_chunk(record)
+        read_bytes = read_bytes + LIST_RECORD_BYTES + len(record)
         since_ms += [segment.ready_ms or chunk.sent_ms for segment in chunk.segments if not segment.due_ms]
         if chunk.sent_ms in since_ms:
             break

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-READ_CHARACTERS, TYPE_CHARACTERS_MAX = 400, 120
+READ_CHARACTERS = 400
+TYPE_CHARACTERS_MAX = 120
 PLACEHOLDER = "#"
 _TRACEBACK = "Traceback (most recent call last)"
 _EXCEPTION = re.compile(r"(?:[A-Za-z_]\w*(?:\.|::|\$))*[A-Z]\w*[a-z]\w*(?=:\s|:?$|\()", re.ASCII)

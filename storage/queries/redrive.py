@@ -143,18 +143,24 @@ class _Scan:
         messages_max: int,
         budget: Budget,
     ) -> None:
-        self._state, self._wanted, self._left, self._budget = state, wanted, messages_max, budget
+        self._state = state
+        self._wanted = wanted
+        self._left = messages_max
+        self._budget = budget
         self._bytes_left = REDRIVE_LOOK_BYTES_MAX
         self.runs: list[tuple[int, int]] = []
         self.destinations: Counter[str] = Counter()
-        self.upto, self.looked, self.held = after, 0, 0
+        self.upto = after
+        self.looked = 0
+        self.held = 0
         self.complete = self._scan_segments(queue, until_id, choose)
         if self.complete:
             self.upto = max(after, until_id - 1)
 
     def _scan_segments(self, queue: Queue, until_id: int, choose: Callable[[Segment], str]) -> bool:
         """Scan the segments in order. Returns whether the scan is complete."""
-        segments_left, calendar = REDRIVE_LOOK_SEGMENTS_MAX, read_calendar(self._state)
+        segments_left = REDRIVE_LOOK_SEGMENTS_MAX
+        calendar = read_calendar(self._state)
         for chunk_id, chunk, segment in segments_after(self._state, queue, self.upto):
             first = max(segment.first, self.upto + 1 - chunk_id)
             end = min(segment.first + segment.count, until_id - chunk_id)
@@ -201,7 +207,8 @@ class _Scan:
         self._left -= count
         self.destinations[name] += count
         if self.runs and sum(self.runs[-1]) == message_id:
-            message_id, count = self.runs[-1][0], self.runs.pop()[1] + count
+            message_id = self.runs[-1][0]
+            count = self.runs.pop()[1] + count
         self.runs.append((message_id, count))
 
 

@@ -83,7 +83,8 @@ def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
     if query.queue:
         queue = find_queue(state, query.queue)
         return MessagesFound(list(_found_in(state, queue, query)) if queue and is_wanted(queue.name) else [])
-    found, cost = list[FoundMessage](), 0
+    found = list[FoundMessage]()
+    cost = 0
     for number, may_match in _by_key(state, query) if query.by == "key" else _by_id(state, query):
         if cost and cost + 1 >= QUEUES_LOOKED_AT:
             # Workflows have numbers and chunks too, and there may be millions, so the next query starts at a queue.
@@ -119,7 +120,8 @@ def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tu
     """
     while number >= 0 and (found := state.floor(prefix, number.to_bytes(4) + end)):
         key, record = found
-        number, rest = int.from_bytes(key[1:5]), key[5:]
+        number = int.from_bytes(key[1:5])
+        rest = key[5:]
         yield number, rest, record
         if rest <= end:  # otherwise the seek fell into a lower queue, past `end`: seek that queue again
             number -= 1
@@ -148,9 +150,12 @@ def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
     soonest = (keys.read_turn(key)[1] for key, _ in islice(state.scan(keys.TURNS), TURNS_LOOKED_AT))
     timers = _chunk_timers(state, [lane for lane in soonest if lane.startswith(keys.TIMER_CHUNK)], TIMERS_LOOKED_AT)
     subjects = dict.fromkeys(islice(timers, TIMERS_LOOKED_AT))  # each chunk once
-    is_wanted, consumer, bytes_left = listed(state, query.patterns), query.text.encode(), HELD_BYTES_LOOKED_AT
+    is_wanted = listed(state, query.patterns)
+    consumer = query.text.encode()
+    bytes_left = HELD_BYTES_LOOKED_AT
     for number, chunk_id in map(keys.read_chunk_subject, subjects):
-        record, queue = state.get(keys.chunk_key(number, chunk_id)), state.get(keys.queue_key(number))
+        record = state.get(keys.chunk_key(number, chunk_id))
+        queue = state.get(keys.queue_key(number))
         if record is None or queue is None:
             continue  # the queue was purged or deleted, and its records await cleanup
         bytes_left -= len(record) + len(queue)
@@ -175,7 +180,8 @@ def _holders(state: State, queue: records.Queue) -> HolderList:
             holder.leased += segment.count
             holder.until_ms = min(holder.until_ms, found.until_ms)
             if found.since_ms < holder.since_ms:
-                holder.message_id, holder.since_ms = found.message_id, found.since_ms
+                holder.message_id = found.message_id
+                holder.since_ms = found.since_ms
             left -= segment.count
             if not left:
                 break  # all leases are counted, so skip the timers that follow

@@ -62,12 +62,15 @@ def _records_after(state: State, after: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _list_names(state: State, after: bytes) -> NamePage:
-    names, links = list[NameInfo](), list[tuple[str, str]]()
-    is_owned, bytes_left = listed(state), LIST_BYTES_MAX
+    names = list[NameInfo]()
+    links = list[tuple[str, str]]()
+    is_owned = listed(state)
+    bytes_left = LIST_BYTES_MAX
     for key, record in _records_after(state, after):
         if bytes_left <= 0:
             return NamePage(names, links, after)
-        after, bytes_left = key, bytes_left - LIST_RECORD_BYTES - len(record)
+        after = key
+        bytes_left = bytes_left - LIST_RECORD_BYTES - len(record)
         name, info, linked = _describe(state, key, record)
         if is_owned(name):
             names += [info] if info is not None else []
@@ -92,7 +95,8 @@ def _describe(state: State, key: bytes, record: bytes) -> tuple[str, NameInfo | 
         return name, NameInfo(name, "schedule"), [plan.queue, plan.topic]
     queue = find_queue(state, name)
     assert queue is not None, "a named queue has a record"
-    size, settings = queue.bytes + queue.messages * MESSAGE_OVERHEAD_BYTES, queue.settings
+    size = queue.bytes + queue.messages * MESSAGE_OVERHEAD_BYTES
+    settings = queue.settings
     info = NameInfo(name, "queue", size, queue.counts.sent, queue.counts.delivered, settings.delete_unused_after_ms > 0)
     return name, info, [settings.dead_letter_queue, *_redrive_targets(state, queue.number)]
 

@@ -47,7 +47,8 @@ def answer(state: State, query: StuckQuery) -> StuckOutcome:
 
 
 def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
-    found, bytes_left = list[StuckQueue](), PAGE_BYTES
+    found = list[StuckQueue]()
+    bytes_left = PAGE_BYTES
     before_ms = read_calendar(state).instant_of(query.blocked_before_ms)
     for name in query.queues:
         if bytes_left <= 0:
@@ -67,13 +68,15 @@ class _Sample:
     """The chunks at the front of a queue's indexes."""
 
     def __init__(self, state: State, queue: Queue) -> None:
-        self._state, self._queue = state, queue
+        self._state = state
+        self._queue = queue
         self._cache: dict[int, Chunk] = {}
         self.read_bytes = 0
         self._chunks = {chunk_id: self._chunk(chunk_id) for chunk_id in sorted(set(self._front_ids()))}
 
     def _front_ids(self) -> Iterator[int]:
-        state, number = self._state, self._queue.number
+        state = self._state
+        number = self._queue.number
         for key, _ in islice(state.scan(keys.chunk_prefix(number)), WINDOW):
             yield keys.read_u64(key[-8:])
         for key, _ in islice(state.scan(keys.ready_prefix(number)), WINDOW):
@@ -92,11 +95,13 @@ class _Sample:
 
     def most_failed(self) -> StuckMessage | None:
         """Return the message with the most failed deliveries, or None if no delivery has failed."""
-        worst, most = None, 0
+        worst = None
+        most = 0
         for chunk_id, chunk in self._chunks.items():
             for segment in chunk.segments:
                 if segment.attempts > most and segment.due_ms != DEAD and _failures(segment) > most:
-                    worst, most = _describe(chunk_id, chunk, segment, segment.first_ms), _failures(segment)
+                    worst = _describe(chunk_id, chunk, segment, segment.first_ms)
+                    most = _failures(segment)
         return worst
 
     def longest_blocking(self, before_ms: int) -> StuckMessage | None:
@@ -159,13 +164,16 @@ def _describe(chunk_id: int, chunk: Chunk, segment: Segment, since_ms: int) -> S
 
 def _failing_schedules(state: State, after: str) -> FailingSchedules:
     """Skip paused schedules, and those that were changed after they failed: an operator has dealt with them."""
-    found, bytes_left, last = list[FailingSchedule](), PAGE_BYTES, after
+    found = list[FailingSchedule]()
+    bytes_left = PAGE_BYTES
+    last = after
     is_owned = listed(state)
     for key, record in state.scan(keys.SCHEDULES, after.encode() + b"\0"):
         if bytes_left <= 0:
             return FailingSchedules(found, last)
         bytes_left -= LIST_RECORD_BYTES + len(record) // 16  # a body is copied, which is much cheaper than decoding
-        schedule, last = records.decode_schedule(record), key[1:].decode()
+        schedule = records.decode_schedule(record)
+        last = key[1:].decode()
         plan = schedule.plan
         if schedule.error and not plan.paused and schedule.error_ms >= schedule.changed_ms and is_owned(last):
             has_ended = schedule.next_ms == NEVER

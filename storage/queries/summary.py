@@ -10,7 +10,8 @@ from trimaran.storage.base.protocols import State
 
 def next_timer_ms(state: State) -> int | None:
     """Find when timers must run next (cluster time). That may be before a timer is due: see `storage.work.lanes`."""
-    timer, turn = state.first(keys.TIMERS), state.first(keys.TURNS)
+    timer = state.first(keys.TIMERS)
+    turn = state.first(keys.TURNS)
     dues_ms = [keys.read_timer(timer[0])[0]] if timer else []
     if turn:
         dues_ms.append(keys.read_turn(turn[0])[0])

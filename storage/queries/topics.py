@@ -152,7 +152,8 @@ def _routes(state: State, topic: Topic, message_id: int) -> Outcome:
     found = state.floor(keys.routes_prefix(topic.number), keys.u64(message_id))
     if found is None:
         return Refused(ROUTES_NOT_FOUND)
-    first_id, routes = keys.read_u64(found[0][5:]), records.decode_routes(found[1])
+    first_id = keys.read_u64(found[0][5:])
+    routes = records.decode_routes(found[1])
     position = message_id - first_id
     if position >= routes.count:
         return Refused(ROUTES_NOT_FOUND)

@@ -76,7 +76,8 @@ def _list(state: State, query: ListWorkflows) -> WorkflowList | Refused:
     if (catalog := find_catalog(state, query.queue)) is None:
         return WorkflowList([])
     prefixes = [stored.listing_prefix(catalog.number, each) for each in STATUSES if query.status in (None, each)]
-    page, start = list[Workflow](), query.start
+    page = list[Workflow]()
+    start = query.start
     while found := [last[0][-4:] for prefix in prefixes if (last := state.floor(prefix, keys.u32(start)))]:
         if len(page) == query.limit:
             return WorkflowList(page, start)
@@ -104,8 +105,11 @@ def _read_result(
     state: State, workflow: Workflow, root: int, start: int, *, only_final: bool
 ) -> tuple[ResultPage, bytes]:
     """Read the result of a node that has succeeded. That of a chain is the result of its last member."""
-    number, end = max(start, root), read_node(state, workflow, root).end
-    items, values, size = list[ResultItem](), list[block.StoredMessage](), 0
+    number = max(start, root)
+    end = read_node(state, workflow, root).end
+    items = list[ResultItem]()
+    values = list[block.StoredMessage]()
+    size = 0
     for _ in range(PAGE_NODES_MAX):
         if number >= end or size >= PAGE_BYTES_MAX:
             break

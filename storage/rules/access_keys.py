@@ -65,7 +65,8 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
 
 def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     """Revoke a key. The last admin key must be revoked last, or the remaining keys could not be managed."""
-    access, found = _access(work), work.state.get(keys.access_key(operation.id))
+    access = _access(work)
+    found = work.state.get(keys.access_key(operation.id))
     if found is None:
         return Refused(ACCESS_KEY_NOT_FOUND)
     is_admin = ADMIN in records.decode_access_key(found).roles

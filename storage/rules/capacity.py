@@ -57,7 +57,9 @@ def _choose_evictions(work: UnitOfWork, queue: Queue, count: int, size: int) -> 
     excess = queue.messages + count - settings.messages_max if settings.messages_max else 0
     excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
     evictions: list[tuple[OpenChunk, int, int]] = []
-    left, left_bytes, start = 0, 0, 0
+    left = 0
+    left_bytes = 0
+    start = 0
     steps = 1 if settings.overflow == "drop_oldest" else DEAD_LETTER_STEPS
     for scanned in range(EVICTION_OWN_CHUNKS + work.eviction_steps_left // steps):
         if scanned >= EVICTION_OWN_CHUNKS:

@@ -43,9 +43,11 @@ def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_l
 
     With `is_last`, they are dead-lettered regardless of the queue's `attempts_max`.
     """
-    now_ms, attempts_max = chunk.work.now_ms, chunk.queue.settings.attempts_max
+    now_ms = chunk.work.now_ms
+    attempts_max = chunk.queue.settings.attempts_max
     segment.ready_ms = min(segment.due_ms, now_ms)
-    segment.token, segment.due_ms = -abs(segment.token), 0
+    segment.token = -abs(segment.token)
+    segment.due_ms = 0
     if is_last or (attempts_max and segment.attempts >= attempts_max):
         _dead_letter(chunk, segment, why, is_final=is_last)
     elif delay_ms:
@@ -74,7 +76,8 @@ def _keep_dead(chunk: OpenChunk, segment: Segment, why: str) -> None:
     _count(chunk, segment)
     history.note(chunk, segment.first, segment.count, history.DEAD, segment.consumer, why)
     segment.dead = _dead(chunk, segment, chunk.id, why)
-    segment.due_ms, segment.redriven = DEAD, 0
+    segment.due_ms = DEAD
+    segment.redriven = 0
     chunk.work.record_ended(chunk.queue, chunk.id + segment.first, segment.count)
     chunk.returned.append(segment)
 
@@ -102,7 +105,8 @@ def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_fin
     `is_final` means that their consumer requested the move, so its receipts cannot ack them there.
     """
     size = sum(message_sizes(chunk.record, segment.first, segment.count))
-    target, extras = available_dead_letter_queue(chunk.work, chunk.queue, segment.count, size), chunk.record.extras
+    target = available_dead_letter_queue(chunk.work, chunk.queue, segment.count, size)
+    extras = chunk.record.extras
     if target is None or (target.settings.fifo and (extras is None or not extras.group)):
         return False
     dead = _dead(chunk, segment, chunk.id + segment.first, why)
@@ -143,9 +147,14 @@ def move(
     They start as new messages, apart from `dead`. `what` and `why` describe the arrival in their history. Their own
     time to live restarts if they are `redriven`, and is suspended otherwise. Level 7 discards it.
     """
-    work, queue, record = chunk.work, chunk.queue, chunk.record
-    first, count = segment.first, segment.count
-    message_id, settings, old = target.next_id, target.settings, record.extras or NO_EXTRAS
+    work = chunk.work
+    queue = chunk.queue
+    record = chunk.record
+    first = segment.first
+    count = segment.count
+    message_id = target.next_id
+    settings = target.settings
+    old = record.extras or NO_EXTRAS
     ttl_ms = lifetimes.own_ttl_ms(chunk, segment) if work.level >= LIFETIMES_LEVEL else 0
     extras = Extras(
         group=old.group,

@@ -33,7 +33,9 @@ def parts_of(
     keyed: dict[str, int] = {}
     """For each key, the position of the last new message that has it."""
     for batch in batches:
-        first, end, options = batch.first, batch.first + batch.count, batch.options
+        first = batch.first
+        end = batch.first + batch.count
+        options = batch.options
         by_content = settings.dedup_by == "content" and not options.dedup_id
         has_id = known_ms > 0 and bool(options.dedup_id or by_content)
         if not (has_id or options.unique):
@@ -73,7 +75,8 @@ def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[
 
 def _find_live(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | None:
     """Return the id and send time of the newest message with this key that is not dead."""
-    prefix, last = keys.key_prefix(queue.number, key), ID_END
+    prefix = keys.key_prefix(queue.number, key)
+    last = ID_END
     for _ in range(UNIQUE_CHECKS_MAX):
         found = work.state.floor(prefix, keys.u64(last))
         if found is None:

@@ -68,7 +68,8 @@ def count_pending_indexes(state: State, queue: Queue, chunk_id: int) -> int:
 
 def count_ready(state: State, queue: Queue, filter_index: FilterIndex) -> int:
     """Count the messages that a filtered receive would find in the first `RECEIVABLE_CHUNKS_MAX` chunks."""
-    end, messages = end_of_indexed(state, queue, filter_index), 0
+    end = end_of_indexed(state, queue, filter_index)
+    messages = 0
     marks = state.scan(keys.filter_ready_prefix(queue.number, filter_index.number))
     for key, _ in islice(marks, RECEIVABLE_CHUNKS_MAX):
         chunk_id = keys.read_u64(key[-8:])
@@ -101,7 +102,8 @@ def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refu
         if victim is None:
             return Refused(FILTER_LIMIT, FILTER_INDEXES_MAX)
         _drop(work, queue, victim)
-    number, until_id = filter_number(work, queue), queue.next_id
+    number = filter_number(work, queue)
+    until_id = queue.next_id
     found = work.state.first(keys.chunk_prefix(queue.number))
     indexed_id = until_id if found is None else keys.read_u64(found[0][5:])
     filter_index = FilterIndex(number, work.now_ms, indexed_id, until_id, owner=receive.owner)

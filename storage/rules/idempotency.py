@@ -62,7 +62,8 @@ def remember(work: UnitOfWork, operation: Keyed, outcome: Outcome) -> None:
     encoded = encode_outcome(outcome)
     record = records.encode(IdempotencyRecord(operation.fingerprint, encoded))
     work.state.put(keys.idempotency_record_key(operation.key), record)
-    memory, size = _keys_of(work, operation.owner), KEY_BYTES + len(encoded)
+    memory = _keys_of(work, operation.owner)
+    size = KEY_BYTES + len(encoded)
     memory.used.append(_USED.pack(operation.key, size))
     memory.total_bytes += size
     work.shard.keys += 1
@@ -95,7 +96,8 @@ def keys_due(work: UnitOfWork, timer: bytes, due_ms: int, subject: bytes, steps_
         return 0
     used = work.state.get(keys.idempotency_batch_key(subject))
     assert used is not None, "an idempotency timer has a list of keys"
-    ended, rest = used[: steps_max * _USED.size], used[steps_max * _USED.size :]
+    ended = used[: steps_max * _USED.size]
+    rest = used[steps_max * _USED.size :]
     memory = _keys_of(work, subject[8:].decode())
     for key, size in _USED.iter_unpack(ended):
         work.state.delete(keys.idempotency_record_key(key))

@@ -71,7 +71,8 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
     """Change the due time, time to live, priority or properties of an unleased message. It moves to a separate
     chunk.
     """
-    queue, message_id = work.queue(operation.queue), operation.message_id
+    queue = work.queue(operation.queue)
+    message_id = operation.message_id
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
     if operation.priority > 0 and queue.settings.groups:
@@ -128,7 +129,8 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
     """Restart the lifetime if the due time or the time to live was changed. `ttl_ms` is the previous time to live."""
     if max(operation.at_ms, operation.delay_ms, operation.ttl_ms) < 0:
         return
-    extras, start_ms = chunk.extras or NO_EXTRAS, max(chunk.segments[0].due_ms, work.now_ms)
+    extras = chunk.extras or NO_EXTRAS
+    start_ms = max(chunk.segments[0].due_ms, work.now_ms)
     expires_ms = extras.expires_ms
     if operation.ttl_ms >= 0:
         ttl_ms = operation.ttl_ms
@@ -140,7 +142,8 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
     lifetime = lifetimes.read(work, queue.number, operation.message_id)
     if max(operation.at_ms, operation.delay_ms) >= 0:
         lifetime = lifetime_for(work, ttl_ms, operation.at_ms, chunk.segments[0].due_ms)
-    lifetime.ttl_ms, lifetime.starts = ttl_ms, [RetentionStart(0, 1, work.now_ms)]
+    lifetime.ttl_ms = ttl_ms
+    lifetime.starts = [RetentionStart(0, 1, work.now_ms)]
     lifetimes.write(work, queue.number, operation.message_id, lifetime)
 
 

@@ -61,7 +61,8 @@ class _Delivery:
 
 def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Published | Refused:
     """Send messages to the queues of all matching subscriptions."""
-    topic, count = work.topic(operation.topic), operation.count
+    topic = work.topic(operation.topic)
+    count = operation.count
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     block = read_block(bodies, count * (1 + operation.enveloped))
@@ -87,9 +88,11 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
         if sum(len(list(_runs(batches, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_RUNS_MAX)
         for delivery in deliveries:
-            queue, placed = delivery.queue, _place(work, topic, delivery, delivery.queue, batches, forms)
+            queue = delivery.queue
+            placed = _place(work, topic, delivery, delivery.queue, batches, forms)
             if isinstance(placed, Refused) and delivery.fallback:
-                queue, placed = delivery.fallback, _place(work, topic, delivery, delivery.fallback, batches, forms)
+                queue = delivery.fallback
+                placed = _place(work, topic, delivery, delivery.fallback, batches, forms)
             if isinstance(placed, Refused):
                 return placed
             routed.append(Routed(delivery.target.subscription, queue, placed))
@@ -112,13 +115,16 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
 
 def target_of(subscription: Subscription, wanted: list[tuple[int, int]]) -> Target:
     """Build the target for a subscription that matches these runs of a publish's messages."""
-    name, version, queue = subscription.name, subscription.version, subscription.queue
+    name = subscription.name
+    version = subscription.version
+    queue = subscription.queue
     return Target(name, version, wanted, queue, subscription.enveloped, subscription.dead_letter_queue)
 
 
 def current_targets(work: UnitOfWork, operation: Publish) -> list[Target] | None:
     """Return the targets whose subscriptions still exist, or None if one has changed since the leader matched it."""
-    topic, targets = work.topic(operation.topic), operation.targets or []
+    topic = work.topic(operation.topic)
+    targets = operation.targets or []
     if topic is None or topic.version == operation.version:
         return targets
     remaining: list[Target] = []
@@ -165,7 +171,8 @@ class _Forms(NamedTuple):
 
     def too_large(self, target: Target, queue: Queue) -> int:
         """Return the bitmap of the messages that are too large for a queue."""
-        limit, shift = queue.settings.body_bytes_max, self.shift(target)
+        limit = queue.settings.body_bytes_max
+        shift = self.shift(target)
         if self.block.largest <= limit:
             return 0
         if (limit, shift) not in self.known:
@@ -233,7 +240,8 @@ def _place(
     work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, batches: list[Batch], forms: _Forms
 ) -> list[Placed] | Refused:
     """Add the messages of a delivery to the queue with this name."""
-    queue, shift = work.queue(name), forms.shift(delivery.target)
+    queue = work.queue(name)
+    shift = forms.shift(delivery.target)
     assert queue is not None, "the queue was found earlier in this publish"
     runs = _runs(batches, delivery.wanted)
     shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]

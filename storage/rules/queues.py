@@ -70,7 +70,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
         return Refused(MALFORMED)  # the same outcome as in releases of that level
-    name, settings = operation.queue, operation.settings
+    name = operation.queue
+    settings = operation.settings
     queue = work.queue(name)
     if operation.only_new and queue is not None:
         return Refused(QUEUE_EXISTS)
@@ -124,7 +125,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     if settings.rate is None:
         queue.served_us = 0  # reset the state of a rate limit that was removed
     if not settings.single_active:
-        queue.active, queue.active_until_ms = "", 0
+        queue.active = ""
+        queue.active_until_ms = 0
     if settings.groups:
         drop_filter_indexes(work, queue)
     renew_target(work, name)

@@ -43,7 +43,8 @@ def apply(work: UnitOfWork, operation: QuotaOperation) -> Outcome:
 
 def put_quota(work: UnitOfWork, operation: PutQuota) -> Outcome:
     """Set a quota, and compute its current usage."""
-    quota, quotas = operation.quota, dict(table(work.state))
+    quota = operation.quota
+    quotas = dict(table(work.state))
     is_new = quota.pattern not in quotas
     if is_new and len(quotas) >= QUOTAS_MAX:
         return Refused(QUOTA_LIMIT, QUOTAS_MAX)
@@ -92,7 +93,8 @@ def _put_table(work: UnitOfWork, quotas: dict[str, Quota]) -> None:
 
 def count(state: State, quota: Quota) -> Usage:
     """Compute a quota's usage. This reads every name and possibly every queue: about 0.1 s at the cluster's limits."""
-    usage, holder = Usage(), quota.pattern
+    usage = Usage()
+    holder = quota.pattern
     if is_for_key(holder):
         usage = msgspec.structs.replace(used_by(state, holder), stored_bytes=0)
     else:

@@ -86,7 +86,8 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
     wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(work, queue))
     bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
     progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index)
-    prefix, end = keys.ready_prefix(queue.number), ID_END
+    prefix = keys.ready_prefix(queue.number)
+    end = ID_END
     if filter_index is not None:
         prefix = keys.filter_ready_prefix(queue.number, filter_index.number)
         end = filter_indexes.end_of_indexed(work.state, queue, filter_index)
@@ -127,7 +128,8 @@ def _is_active(work: UnitOfWork, queue: Queue, consumer: str, until_ms: int) -> 
     """Whether `consumer` is the active consumer. It becomes active if no other consumer is."""
     if queue.active != consumer and (queue.leased or queue.active_until_ms > work.now_ms):
         return False
-    queue.active, queue.active_until_ms = consumer, max(queue.active_until_ms, until_ms)
+    queue.active = consumer
+    queue.active_until_ms = max(queue.active_until_ms, until_ms)
     return True
 
 
@@ -159,14 +161,16 @@ def _take_ungrouped(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> 
 def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None:
     """Serve a group's turn, chunk by chunk. A fifo queue stops at the first message that is not ready."""
     assert chunk.record.extras is not None
-    queue, settings = chunk.queue, chunk.queue.settings
+    queue = chunk.queue
+    settings = chunk.queue.settings
     group = work.group(queue, chunk.record.extras.group)
     share = min(progress.messages_left, group.allowance)
     if settings.fair:
         share = min(share, groups.FAIR_QUANTUM)
     if settings.fifo and progress.operation.one_per_group:
         share = min(share, 1)
-    work.serving, left = group, share
+    work.serving = group
+    left = share
     while share > 0 and progress.bytes_left > 0 and work.takes_left > 0:
         taken = _take(work, chunk, progress, share)
         group.record.served_us = rates.served(settings.group_rate, group.record.served_us, work.now_ms, taken)
@@ -184,7 +188,9 @@ def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None
 
 def _take(work: UnitOfWork, chunk: OpenChunk, progress: _Progress, count_max: int) -> int:
     """Lease messages of one chunk, from its first ready one on. Returns how many."""
-    record, operation, left = chunk.record, progress.operation, count_max
+    record = chunk.record
+    operation = progress.operation
+    left = count_max
     others = operation.others
     cut = isolate_each if others else isolate
     with chunk:
@@ -198,8 +204,11 @@ def _take(work: UnitOfWork, chunk: OpenChunk, progress: _Progress, count_max: in
             for taken in cut(chunk.segments, first, first + count) if count else ():
                 taken.attempts += 1
                 token = others[len(progress.deliveries) - 1] if others and progress.deliveries else operation.token
-                taken.token, taken.due_ms = token, progress.until_ms
-                taken.last_ms, taken.consumer, taken.ready_ms = work.now_ms, operation.consumer, 0
+                taken.token = token
+                taken.due_ms = progress.until_ms
+                taken.last_ms = work.now_ms
+                taken.consumer = operation.consumer
+                taken.ready_ms = 0
                 taken.first_ms = taken.first_ms or work.now_ms
                 progress.deliveries.append(delivery(chunk.id, record, taken, taken.first, taken.count))
             if chunk.queue.settings.history_ms and count:

@@ -58,7 +58,10 @@ from trimaran.storage.work.segments import isolate, message_sizes
 from trimaran.storage.work.splits import Run, split_out
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
-RUNNING, FINISHED, CANCELLED, STOPPED = "running", "done", "cancelled", "stopped"
+RUNNING = "running"
+FINISHED = "done"
+CANCELLED = "cancelled"
+STOPPED = "stopped"
 
 
 # --- tasks ------------------------------------------------------------------------------------------------------------
@@ -84,7 +87,9 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
     for each in known:
         if each.state == RUNNING:
             return Refused(REDRIVE_RUNNING, detail=str(each.task))
-    to, wanted, messages = operation.to, operation.filter, queue.messages
+    to = operation.to
+    wanted = operation.filter
+    messages = queue.messages
     targets: list[Moved] = []
     if operation.undo:
         undone = next((each for each in known if each.task == operation.undo), None)
@@ -92,7 +97,9 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
             return Refused(REDRIVE_NOT_FOUND)
         if undone.undoes:
             return Refused(REDRIVE_IS_UNDO)
-        to, wanted, messages = queue.name, EVERY_LETTER, undone.moved
+        to = queue.name
+        wanted = EVERY_LETTER
+        messages = undone.moved
         targets = [each for each in undone.targets if _is_for(operation.patterns, each.queue)]
     elif to:
         target = work.queue(to)
@@ -191,7 +198,8 @@ def _schedule_step(work: UnitOfWork, number: int, redrive: Redrive, due_ms: int)
 
 def _end(work: UnitOfWork, number: int, redrive: Redrive, state: str) -> None:
     _unset_due(work, number, redrive)
-    redrive.state, redrive.ended_ms = state, work.now_ms
+    redrive.state = state
+    redrive.ended_ms = work.now_ms
     work.state.put(keys.redrive_key(number, redrive.task), records.encode(redrive))
 
 
@@ -228,7 +236,8 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
     if redrive.cause:
         _end(work, number, redrive, STOPPED)
         return Done()
-    redrive.target, redrive.after = operation.target, operation.upto
+    redrive.target = operation.target
+    redrive.after = operation.upto
     is_done = redrive.target >= len(redrive.targets) if redrive.undoes else redrive.after >= redrive.until_id - 1
     if is_done:
         _end(work, number, redrive, FINISHED)
@@ -249,7 +258,9 @@ class _Step:
     """One step of a task of `queue`. It stops as soon as the task's `cause` is set."""
 
     def __init__(self, work: UnitOfWork, queue: Queue, redrive: Redrive) -> None:
-        self._work, self._queue, self._redrive = work, queue, redrive
+        self._work = work
+        self._queue = queue
+        self._redrive = redrive
         self._revived: dict[Run, int] = {}
         """The time to live of each run of the open chunk that has one and was redriven in place."""
 
@@ -287,7 +298,9 @@ class _Step:
 
         An expiry time belongs to a chunk, so each run of them moves to a separate chunk.
         """
-        work, number, revived = self._work, chunk.queue.number, self._revived
+        work = self._work
+        number = chunk.queue.number
+        revived = self._revived
         self._revived = {}
 
         def change(chunk_id: int, piece: Chunk) -> bool:
@@ -300,7 +313,9 @@ class _Step:
         split_out(chunk, list(revived), change)
 
     def _move_on(self, chunk: OpenChunk, segment: Segment) -> None:
-        work, queue, redrive = self._work, self._queue, self._redrive
+        work = self._work
+        queue = self._queue
+        redrive = self._redrive
         name = destination(redrive.to, segment, redrive.patterns)
         if name == queue.name and segment.due_ms != DEAD:
             return  # they are already in the destination queue
@@ -310,16 +325,20 @@ class _Step:
         moved = next((each for each in redrive.targets if each.number == target.number), None)
         if moved is None:
             if len(redrive.targets) == REDRIVE_TARGETS_MAX:
-                redrive.cause, redrive.detail = REDRIVE_TARGETS, name
+                redrive.cause = REDRIVE_TARGETS
+                redrive.detail = name
                 return
             moved = Moved(name, target.number, 0, 0, 0)
         if target is queue:
-            first_id, count = chunk.id + segment.first, segment.count
+            first_id = chunk.id + segment.first
+            count = segment.count
             lifetimes.restart(chunk, [segment], work.now_ms)
             if work.level >= LIFETIMES_LEVEL and (ttl_ms := lifetimes.own_ttl_ms(chunk, segment)):
                 self._revived[segment.first, count] = ttl_ms
             segment.token = segment.due_ms = segment.attempts = segment.first_ms = segment.last_ms = 0
-            segment.consumer, segment.redriven, segment.ready_ms = "", redrive.task, work.now_ms
+            segment.consumer = ""
+            segment.redriven = redrive.task
+            segment.ready_ms = work.now_ms
             history.note(chunk, segment.first, count, history.REDRIVEN, queue.name)
         else:
             taken = self._fitting(target, chunk, segment)
@@ -338,13 +357,15 @@ class _Step:
         redrive.moved += count
 
     def _move_back(self, chunk: OpenChunk, segment: Segment) -> None:
-        queue, redrive = self._queue, self._redrive
+        queue = self._queue
+        redrive = self._redrive
         if not is_undoable(segment, redrive.undoes):
             return
         was_dead = segment.dead is not None and segment.dead.queue == queue.name
         count = segment.count
         if chunk.queue is queue:
-            segment.due_ms, segment.redriven = DEAD, 0
+            segment.due_ms = DEAD
+            segment.redriven = 0
             lifetimes.restart(chunk, [segment], self._work.now_ms)
             history.note(chunk, segment.first, count, history.UNDONE, queue.name)
         else:
@@ -374,7 +395,8 @@ class _Step:
         while count and not target.has_capacity(count, sizes[count - 1]):
             count -= 1
         if count < segment.count:
-            self._redrive.cause, self._redrive.detail = REDRIVE_TO_FULL, target.name
+            self._redrive.cause = REDRIVE_TO_FULL
+            self._redrive.detail = target.name
             isolate(chunk.segments, segment.first, segment.first + count)
         return segment if count else None
 

@@ -52,7 +52,8 @@ def put_registration(work: UnitOfWork, operation: PutRegistration) -> Outcome:
     registration = records.decode_registration(found)
     if (registration.name, registration.type) == (operation.name, operation.type_):
         return RegistrationPut(False, False)
-    registration.name, registration.type = operation.name, operation.type_
+    registration.name = operation.name
+    registration.type = operation.type_
     work.state.put(key, records.encode(registration))
     return RegistrationPut(False, True)
 

@@ -53,7 +53,8 @@ def apply(work: UnitOfWork, operation: ScheduleOperation) -> Outcome:
 
 def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
     """Create a schedule, or replace its plan."""
-    name, plan = operation.schedule, operation.plan
+    name = operation.schedule
+    plan = operation.plan
     schedule = _find(work, name)
     if schedule is None:
         if work.shard.schedules >= SCHEDULES_MAX:
@@ -95,18 +96,22 @@ def _replan(work: UnitOfWork, schedule: Schedule, plan: Plan) -> None:
     if is_resumed:
         schedule.resumed_ms = work.date_ms
     if old.timing != plan.timing or (is_resumed and plan.catch_up == "none"):
-        schedule.next_ms, schedule.after_ms = 0, work.date_ms
+        schedule.next_ms = 0
+        schedule.after_ms = work.date_ms
         schedule.caught_up = 0
 
 
 def replan_due(work: UnitOfWork, start: bytes, steps_max: int) -> int:
     """Let up to `steps_max` schedules start from the date to which the calendar stepped back. Returns the steps."""
-    found, date_ms = list(islice(work.state.scan(keys.SCHEDULES, start), steps_max + 1)), work.date_ms
+    found = list(islice(work.state.scan(keys.SCHEDULES, start), steps_max + 1))
+    date_ms = work.date_ms
     for schedule in [records.decode_schedule(record) for _, record in found[:steps_max]]:
         if max(schedule.next_ms, schedule.after_ms, schedule.resumed_ms) > date_ms and schedule.next_ms != NEVER:
             _cancel_alarm(work, schedule)
             schedule.version += 1
-            schedule.next_ms, schedule.after_ms, schedule.caught_up = 0, date_ms, 0
+            schedule.next_ms = 0
+            schedule.after_ms = date_ms
+            schedule.caught_up = 0
             schedule.resumed_ms = min(schedule.resumed_ms, date_ms)
             _write(work, schedule)
     for key, _ in found[steps_max:]:
@@ -147,7 +152,8 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
 def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock) -> str:
     """Send the run's message, if it has one. Returns the value for `ScheduleFired.what`."""
     if operation.error:
-        schedule.error, schedule.error_ms = operation.error, work.now_ms
+        schedule.error = operation.error
+        schedule.error_ms = work.now_ms
         return "refused"
     if not operation.occurrence_ms:
         return "passed"
@@ -157,11 +163,14 @@ def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies:
         return "skipped"
     outcome = _sent(work, schedule, operation, bodies)
     if isinstance(outcome, Refused):
-        schedule.error, schedule.error_ms = outcome.code, work.now_ms
+        schedule.error = outcome.code
+        schedule.error_ms = work.now_ms
         return "refused"
-    schedule.error, schedule.error_ms = "", 0
+    schedule.error = ""
+    schedule.error_ms = 0
     schedule.sent += 1
-    schedule.last_ms, schedule.last_sent_ms = operation.occurrence_ms, work.now_ms
+    schedule.last_ms = operation.occurrence_ms
+    schedule.last_sent_ms = work.now_ms
     schedule.last_id, schedule.last_number = outcome
     return "sent"
 
@@ -187,7 +196,8 @@ def _sent(
 
 def publish_of(schedule: Schedule, occurrence_ms: int) -> Publish:
     """Build the publish for one run of a schedule."""
-    plan, runs = schedule.plan, [Run(1, options_at(schedule, occurrence_ms))]
+    plan = schedule.plan
+    runs = [Run(1, options_at(schedule, occurrence_ms))]
     return Publish(plan.topic, 1, [plan.routing_key], runs)
 
 

@@ -62,7 +62,8 @@ class Placement(msgspec.Struct, frozen=True):
 
 def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refused:
     """Add messages to a queue."""
-    queue, count = work.queue(operation.queue), operation.count
+    queue = work.queue(operation.queue)
+    count = operation.count
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
     block = read_block(bodies, count)
@@ -131,7 +132,9 @@ def _add(
     ids: dict[int, int] = {}
     runs: list[PlacedRun] = []
     for part in parts:
-        first, count, message_id = part.first, part.count, part.message_id
+        first = part.first
+        count = part.count
+        message_id = part.message_id
         duplicate = message_id != 0
         if message_id < 0:  # the original is in the same send
             message_id = ids[-1 - message_id]
@@ -149,13 +152,16 @@ def _add(
 
 def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock, source: Source | None) -> None:
     """Add up to a chunk's worth of messages, as a new chunk or appended to this entry's last one."""
-    message_id, first, count = queue.next_id, batch.first, batch.count
+    message_id = queue.next_id
+    first = batch.first
+    count = batch.count
     queue.next_id += count
     queue.counts.sent += count
     lengths = block.sizes if count == len(block.sizes) else block.sizes[first : first + count]
     queue.bytes += sum(lengths)
     sizes = struct.pack(f"<{count}I", *lengths)
-    begin, end = block.places[first], block.places[first + count]
+    begin = block.places[first]
+    end = block.places[first + count]
     blocks = BlockSlice(block.bodies.offset, len(block.sizes), first, count, begin, end - begin)
     due_ms = _due_ms(work, queue, batch.options)
     extras = _extras(work, queue, batch, due_ms, source)
@@ -170,7 +176,8 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
         return
     rank = rank_of(queue.settings, batch.options.priority, work.now_ms)
     segment = Segment(0, count, due_ms=due_ms)
-    ttl_ms, at_ms = batch.options.ttl_ms, batch.options.at_ms
+    ttl_ms = batch.options.ttl_ms
+    at_ms = batch.options.at_ms
     if (ttl_ms or at_ms) and work.level >= LIFETIMES_LEVEL:
         lifetimes.write(work, queue.number, message_id, lifetime_for(work, ttl_ms, at_ms, due_ms))
     work.add_chunk(queue, message_id, Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras))
@@ -182,13 +189,15 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
 
 def send_stored(work: UnitOfWork, queue: Queue, stored: Chunk, options: Options) -> int:
     """Add the single message of a chunk that is in no queue, without any check. Returns its id."""
-    message_id, due_ms = queue.next_id, _due_ms(work, queue, options)
+    message_id = queue.next_id
+    due_ms = _due_ms(work, queue, options)
     queue.next_id += 1
     queue.counts.sent += 1
     queue.bytes += stored.blocks[0].size
     if options.ttl_ms or options.at_ms:
         lifetimes.write(work, queue.number, message_id, lifetime_for(work, options.ttl_ms, options.at_ms, due_ms))
-    segments, rank = [Segment(0, 1, due_ms=due_ms)], rank_of(queue.settings, options.priority, work.now_ms)
+    segments = [Segment(0, 1, due_ms=due_ms)]
+    rank = rank_of(queue.settings, options.priority, work.now_ms)
     extras = _extras(work, queue, Batch(0, 1, options), due_ms, None)
     chunk = Chunk(stored.index, work.now_ms, stored.blocks, stored.sizes, segments, rank, extras)
     work.add_chunk(queue, message_id, chunk)

@@ -42,7 +42,8 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
             if chunk is None or chunk is last or len(missed) == end - first:
                 continue
             if type(operation) is Ack and not (operation.notes or chunk.is_grouped):
-                last, acked[chunk] = chunk, None
+                last = chunk
+                acked[chunk] = None
             else:
                 chunk.reconcile()
         start = ends[-1] if ends else 0
@@ -87,7 +88,8 @@ def end_leases(work: UnitOfWork, operation: EndLeases) -> Outcome:
 def _chunks_of(
     work: UnitOfWork, queue: Queue, claim: Claim, likely: OpenChunk | None
 ) -> Iterable[tuple[OpenChunk | None, int, int]]:
-    first, end = claim.message_id, claim.message_id + claim.count
+    first = claim.message_id
+    end = claim.message_id + claim.count
     if likely is not None and likely.id <= first < end <= likely.id + likely.record.count:
         return ((likely, first, end),)
     return work.chunks_between(queue, first, claim.count)
@@ -141,14 +143,16 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
                 _forget_attempt(segment)
             else:
                 queue.counts.nacked += segment.count
-            why, delay_ms = operation.reason or NACKED, operation.delay_ms
+            why = operation.reason or NACKED
+            delay_ms = operation.delay_ms
             if delay_ms < 0:
                 delay_ms = backoff_ms(queue.settings, segment.attempts, segment.token, chunk.id + segment.first)
             if operation.reason or queue.settings.history_ms or queue.settings.attempts_max:
                 history.note(chunk, segment.first, segment.count, history.NACKED, segment.consumer, operation.reason)
             release(chunk, segment, delay_ms, why, is_last=operation.give_up)
         case Extend():
-            segment.token, segment.due_ms = abs(segment.token), chunk.work.now_ms + operation.lease_ms
+            segment.token = abs(segment.token)
+            segment.due_ms = chunk.work.now_ms + operation.lease_ms
             if operation.notes:
                 history.store_notes(chunk, segment, operation.notes, is_acked=False)
             if queue.active == segment.consumer:

@@ -143,7 +143,8 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
                 history.note(chunk, segment.first, segment.count, history.LEASE_ENDED, segment.consumer)
                 release(chunk, segment, 0, LEASE_ENDED)
             else:
-                segment.due_ms, segment.ready_ms = 0, due_ms
+                segment.due_ms = 0
+                segment.ready_ms = due_ms
                 for over in lifetimes.split_by_expiry(chunk, [segment])[0]:
                     expire(chunk, over)
     return max(0, len(ended) - 1)
@@ -212,7 +213,8 @@ def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -
 
 def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: int) -> int:
     """Delete the remaining records of a purged or deleted queue, or of a deleted topic."""
-    steps, is_queue = 0, kind == keys.TIMER_QUEUE
+    steps = 0
+    is_queue = kind == keys.TIMER_QUEUE
     while is_queue and steps < steps_max:
         found = work.state.first(keys.chunk_prefix(number))
         if found is None:

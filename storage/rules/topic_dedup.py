@@ -87,12 +87,15 @@ def routes_of_originals(work: UnitOfWork, topic: Topic, repeats: list[Repeat], c
     routed: list[Routed] = []
     steps = 0
     for repeat in repeats:
-        message_id, first_id, routes = repeat.original.message_id, topic.next_id, current
+        message_id = repeat.original.message_id
+        first_id = topic.next_id
+        routes = current
         if message_id < first_id:
             found = work.state.floor(keys.routes_prefix(topic.number), keys.u64(message_id))
             if found is None:
                 continue
-            first_id, routes = keys.read_u64(found[0][5:]), records.decode_routes(found[1])
+            first_id = keys.read_u64(found[0][5:])
+            routes = records.decode_routes(found[1])
         for route in routes.routed:
             steps += len(route.placed)
             for placed in route.placed:

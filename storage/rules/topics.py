@@ -112,7 +112,8 @@ def delete_topic(work: UnitOfWork, name: str) -> Outcome:
 
 def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
     """Create a subscription, or replace it."""
-    topic, queue = work.topic(operation.topic), work.queue(operation.queue)
+    topic = work.topic(operation.topic)
+    queue = work.queue(operation.queue)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     if queue is None and not operation.early:

@@ -77,7 +77,8 @@ class UndoLog:
 def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refused:
     """Call `do`, and roll back all its changes if it returns a refusal."""
     work.write_back()
-    state, savepoint = work.state, work.savepoint()
+    state = work.state
+    savepoint = work.savepoint()
     undo = work.state = UndoLog(state)
     outcome = do()
     if isinstance(outcome, Refused):
@@ -101,7 +102,8 @@ def transact(
 
     def steps() -> Committed | Refused:
         outcomes: list[Sent | Settled] = []
-        offset, blocks = 0, iter(operation.block_bytes)
+        offset = 0
+        blocks = iter(operation.block_bytes)
         for number, step in enumerate(operation.steps):
             size = next(blocks) if isinstance(step, Send) else 0
             block = EntryBlock(bodies.block[offset : offset + size], bodies.offset + offset)

@@ -29,7 +29,8 @@ def touch(work: Work, queue: Queue, for_ms: int = 0) -> None:
     """Record that a queue is in use from now until `for_ms` later."""
     if queue.settings.delete_unused_after_ms:
         activity = read(work.state, queue.name)
-        activity.used_ms, activity.is_in_grace = max(activity.used_ms, work.now_ms + for_ms), False
+        activity.used_ms = max(activity.used_ms, work.now_ms + for_ms)
+        activity.is_in_grace = False
         work.state.put(keys.activity_key(queue.name), records.encode(activity))
 
 
@@ -59,7 +60,8 @@ def check(work: Work, queue: Queue) -> bool:
     is_pushed = work.state.get(keys.push_target_key(queue.name)) is not None
     if queue.leased or queue.delayed or is_pushed or (catalog is not None and catalog.nodes):
         touch(work, queue)
-    activity, period_ms = read(work.state, queue.name), queue.settings.delete_unused_after_ms
+    activity = read(work.state, queue.name)
+    period_ms = queue.settings.delete_unused_after_ms
     if activity.is_in_grace:
         return True
     check_ms = activity.used_ms + period_ms

@@ -48,7 +48,9 @@ def lifetime_for(work: UnitOfWork, ttl_ms: int, at_ms: int, due_ms: int) -> Date
 
 def follow_calendar(chunk: OpenChunk) -> None:
     """Update the due time of the messages that wait for a date. Their time to live counts from the new one."""
-    work, record, number = chunk.work, chunk.record, chunk.queue.number
+    work = chunk.work
+    record = chunk.record
+    number = chunk.queue.number
     lifetime = lifetimes.read(work, number, chunk.id)
     waiting = [each for each in chunk.segments if lifetime.at_ms and each.token <= 0 and each.due_ms == lifetime.due_ms]
     if not waiting or (due_ms := read_calendar(work.state).instant_of(lifetime.at_ms)) == lifetime.due_ms:

@@ -26,7 +26,10 @@ class OpenChunk:
     __slots__ = ("_marked", "id", "is_changed", "queue", "record", "returned", "segments", "tally", "work")
 
     def __init__(self, work: Work, queue: Queue, chunk_id: int, record: Chunk, counted: Tally) -> None:
-        self.work, self.queue, self.id, self.record = work, queue, chunk_id, record
+        self.work = work
+        self.queue = queue
+        self.id = chunk_id
+        self.record = record
         self.segments = record.segments
         self.tally = counted
         """The chunk's messages as the queue's counts, marks and timers currently reflect them."""
@@ -56,7 +59,10 @@ class OpenChunk:
 
         No other code maintains this derived state.
         """
-        work, queue, record, before = self.work, self.queue, self.record, self.tally
+        work = self.work
+        queue = self.queue
+        record = self.record
+        before = self.tally
         after = self.tally = tally(self.segments)
         queue.ready += after.ready - before.ready
         if after.ready > before.ready or (after.leased < before.leased and queue.settings.limits_leases):
@@ -113,7 +119,9 @@ class OpenChunk:
 
     def set_rank(self, rank: int) -> None:
         """Move the chunk's marks to another rank. The ready mark of a grouped chunk belongs to its group, and stays."""
-        record, state, number = self.record, self.work.state, self.queue.number
+        record = self.record
+        state = self.work.state
+        number = self.queue.number
         if record.matches is not None:
             self._mark_matches()
         has_mark = self.tally.ready and not self.is_grouped
@@ -148,10 +156,12 @@ class OpenChunk:
 
     def _mark_matches(self) -> None:
         """Mark the chunk in exactly the filter indexes that match one of its ready messages."""
-        record, live = self.record, {filter_index.number for filter_index in self.queue.filter_indexes}
+        record = self.record
+        live = {filter_index.number for filter_index in self.queue.filter_indexes}
         if record.matches is not None and not live.issuperset(record.matches):
             record.matches = {number: bitmap for number, bitmap in record.matches.items() if number in live} or None
-        before, after = self._marked, bitmaps.marked(record)
+        before = self._marked
+        after = bitmaps.marked(record)
         for number in sorted(before - after):
             self.work.state.delete(self._match_key(number))
         for number in sorted(after - before):

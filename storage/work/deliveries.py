@@ -33,7 +33,8 @@ def delivery(chunk_id: int, chunk: Chunk, segment: Segment, first: int, count: i
 
 def metadata_of(chunk: Chunk, segment: Segment, first: int) -> MessageMetadata | None:
     """Return the metadata of a segment's messages from position `first` on, or None if all of it is default."""
-    extras, dead = chunk.extras or NO_EXTRAS, None
+    extras = chunk.extras or NO_EXTRAS
+    dead = None
     if segment.dead is not None and not segment.redriven:
         dead = segment.dead.behind(first)
     about = MessageMetadata(

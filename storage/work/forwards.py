@@ -42,8 +42,10 @@ def ack(work: UnitOfWork, queue: Queue, claim: Claim, notes: dict[int, str]) -> 
     prefix = keys.forward_key(keys.forward_subject(queue.number, claim.token, 0))[:-8]
     end = claim.message_id + claim.count
     while end > claim.message_id and (found := work.state.floor(prefix, keys.u64(end - 1))) is not None:
-        moved_id, forward = keys.read_u64(found[0][-8:]), records.decode_forward(found[1])
-        first, last = max(moved_id, claim.message_id), min(moved_id + forward.count, end)
+        moved_id = keys.read_u64(found[0][-8:])
+        forward = records.decode_forward(found[1])
+        first = max(moved_id, claim.message_id)
+        last = min(moved_id + forward.count, end)
         if first < last and forward.until_ms > work.now_ms:
             target = work.queue_by_number(forward.number)
             if target is not None:

@@ -36,7 +36,10 @@ class OpenGroup:
     __slots__ = ("name", "queue", "record", "work")
 
     def __init__(self, work: Work, queue: Queue, name: str, record: Group) -> None:
-        self.work, self.queue, self.name, self.record = work, queue, name, record
+        self.work = work
+        self.queue = queue
+        self.name = name
+        self.record = record
 
     def count(self, chunk_id: int, before: Tally, after: Tally) -> None:
         """Update the group after one of its chunks has changed."""
@@ -53,7 +56,9 @@ class OpenGroup:
 
     def mark(self) -> None:
         """Set, move or remove the group's ready mark. Deletes the group if it is empty."""
-        work, queue, record = self.work, self.queue, self.record
+        work = self.work
+        queue = self.queue
+        record = self.record
         if work.serving is self:
             return
         if queue.settings.group_rate is None:
@@ -68,7 +73,8 @@ class OpenGroup:
             return
         if record.marked:
             self._unmark()
-        record.marked, record.rank = head, rank
+        record.marked = head
+        record.rank = rank
         if head:
             work.state.put(keys.ready_key(queue.number, rank, head), PRESENT)
             queue.marks += 1
@@ -107,7 +113,9 @@ class OpenGroup:
 
     def _head(self) -> int:
         """Return the id of the chunk from which the group may be served now, or 0."""
-        head, rate, served_us = self.first_chunk(), self.queue.settings.group_rate, self.record.served_us
+        head = self.first_chunk()
+        rate = self.queue.settings.group_rate
+        served_us = self.record.served_us
         if not head or (self.queue.settings.fifo and not is_next_ready(self.work.chunk(self.queue, head))):
             return 0
         if self.allowance > 0:
@@ -142,7 +150,8 @@ class OpenGroup:
 @contextmanager
 def keeping_place(chunk: ChunkHandle) -> Iterator[None]:
     """Keep a group's position among the groups while one of its chunks is being split."""
-    work, extras = chunk.work, chunk.record.extras
+    work = chunk.work
+    extras = chunk.record.extras
     if extras is None or not extras.grouped:
         yield
         return

@@ -64,7 +64,8 @@ def note(
     chunk: ChunkHandle, first: int, count: int, what: str, who: str = "", why: str = "", message_id: int = 0
 ) -> None:
     """Record an event for messages of a chunk. Routine events are recorded only if the queue has `history_ms`."""
-    work, queue = chunk.work, chunk.queue
+    work = chunk.work
+    queue = chunk.queue
     if what in _ROUTINE_EVENTS and not queue.settings.history_ms:
         return
     history = _open(chunk)
@@ -77,7 +78,8 @@ def note(
 
 def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
     """Store a consumer's notes on the messages of a segment, as far as space allows. `texts` is keyed by message id."""
-    work, queue = chunk.work, chunk.queue
+    work = chunk.work
+    queue = chunk.queue
     start = chunk.id + segment.first
     left = [message_id for message_id in range(start, start + segment.count) if message_id in texts]
     if left:
@@ -95,7 +97,9 @@ def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, 
 
 def _open(chunk: ChunkHandle) -> History:
     """Open or create the history of an existing chunk. The unit of work writes it back."""
-    work, record, key = chunk.work, chunk.record, keys.history_key(chunk.queue.number, chunk.id)
+    work = chunk.work
+    record = chunk.record
+    key = keys.history_key(chunk.queue.number, chunk.id)
     history = _read(work, key)
     if history is None:
         history = History(record.count, record.sent_ms, [], key="" if record.extras is None else record.extras.key)

@@ -74,7 +74,8 @@ def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[Ret
 
 def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
     """Restart the retention of these messages at `at_ms`. Does nothing at level 7."""
-    work, number = chunk.work, chunk.queue.number
+    work = chunk.work
+    number = chunk.queue.number
     if work.level < LIFETIMES_LEVEL or not segments:
         return
     lifetime = read(work, number, chunk.id)
@@ -102,7 +103,8 @@ def _own_ttl_ms(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> int
     An expiry from level 7 is a time to live only if it cannot be a retention: the message was never delayed, or the
     time is shorter than any retention that the queue may have had.
     """
-    record, queue = chunk.record, chunk.queue
+    record = chunk.record
+    queue = chunk.queue
     expires_ms = (record.extras or NO_EXTRAS).expires_ms
     if lifetime.ttl_ms or not expires_ms:
         return lifetime.ttl_ms
@@ -115,7 +117,8 @@ def _own_ttl_ms(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> int
 
 def may_be_over(chunk: ChunkHandle) -> bool:
     """Whether a message of the chunk may have expired. At level 7, this means that all of them have."""
-    record, work = chunk.record, chunk.work
+    record = chunk.record
+    work = chunk.work
     if record.extras is not None and record.extras.expires_ms:
         if record.extras.expires_ms <= work.now_ms:
             return True
@@ -141,8 +144,10 @@ def split_by_expiry(chunk: ChunkHandle, segments: list[Segment]) -> tuple[list[S
 
 def _expiries(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> Iterator[tuple[int, int, int]]:
     """Yield (first position, end, expiry time) for each part of a ready or dead segment."""
-    position, end = segment.first, segment.first + segment.count
-    expires_ms, started_ms = (chunk.record.extras or NO_EXTRAS).expires_ms, chunk.record.sent_ms
+    position = segment.first
+    end = segment.first + segment.count
+    expires_ms = (chunk.record.extras or NO_EXTRAS).expires_ms
+    started_ms = chunk.record.sent_ms
     if segment.due_ms == DEAD:
         started_ms = max(started_ms, 0 if segment.dead is None else segment.dead.at_ms)
     elif expires_ms and _own_ttl_ms(chunk, segment, lifetime):
@@ -161,7 +166,8 @@ def _expiries(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> Itera
 
 def schedule_check(chunk: ChunkHandle) -> None:
     """Set the chunk's timer for the next expiry of a ready or dead message, unless another timer comes first."""
-    work, number = chunk.work, chunk.queue.number
+    work = chunk.work
+    number = chunk.queue.number
     lifetime = read(work, number, chunk.id)
     waiting = [segment for segment in chunk.segments if segment.due_ms <= 0] if may_be_over(chunk) else []
     check_ms = min((run[2] for segment in waiting for run in _expiries(chunk, segment, lifetime)), default=0)

@@ -14,7 +14,8 @@ from trimaran.storage.work.interfaces import Work
 
 def put(work: Work, queue: Queue, message_id: int, note: Note) -> None:
     """Store a note, replacing the message's previous one."""
-    key, encoded = keys.note_key(queue.number, message_id), records.encode(note)
+    key = keys.note_key(queue.number, message_id)
+    encoded = records.encode(note)
     queue.notes_bytes += len(encoded) - len(work.state.get(key) or b"")
     work.state.put(key, encoded)
 

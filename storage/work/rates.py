@@ -20,7 +20,8 @@ def allowed(rate: Rate | None, served_us: int, now_ms: int) -> int:
     """Return the number of messages that may be delivered now."""
     if rate is None:
         return UNLIMITED
-    step_us, now_us = _step_us(rate), now_ms * 1000
+    step_us = _step_us(rate)
+    now_us = now_ms * 1000
     return max(0, (now_us - max(served_us, now_us)) // step_us + (rate.burst or rate.messages))
 
 

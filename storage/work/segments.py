@@ -40,9 +40,13 @@ def tally(segments: list[Segment]) -> Tally:
     """
     ready = leased = delayed = dead = 0
     dues: set[int] = set()
-    last_token, last_due_ms, may_merge = 0, _NONE_MS, False
+    last_token = 0
+    last_due_ms = _NONE_MS
+    may_merge = False
     for segment in segments:
-        token, due_ms, count = segment.token, segment.due_ms, segment.count
+        token = segment.token
+        due_ms = segment.due_ms
+        count = segment.count
         if token > 0:
             leased += count
         elif not due_ms:
@@ -108,7 +112,8 @@ def isolate(segments: list[Segment], first: int, end: int) -> list[Segment]:
 
 def isolate_each(segments: list[Segment], first: int, end: int) -> list[Segment]:
     """Split the messages at positions `first` … `end - 1` into one segment each. Returns these segments, in order."""
-    inside, replace = isolate(segments, first, end), msgspec.structs.replace
+    inside = isolate(segments, first, end)
+    replace = msgspec.structs.replace
     singles = [replace(each, first=each.first + at, count=1) for each in inside for at in range(each.count)]
     position = bisect_left(segments, first, key=_FIRST)
     segments[position : position + len(inside)] = singles
@@ -118,9 +123,11 @@ def isolate_each(segments: list[Segment], first: int, end: int) -> list[Segment]
 def slice_blocks(chunk: Chunk, first: int, count: int) -> list[BlockSlice]:
     """Return the slices of a chunk's blocks that hold the `count` messages from position `first` on."""
     found: list[BlockSlice] = []
-    base, end = 0, first + count
+    base = 0
+    end = first + count
     for block in chunk.blocks:
-        begin, stop = max(first - base, 0), min(end - base, block.count)
+        begin = max(first - base, 0)
+        stop = min(end - base, block.count)
         if (begin, stop) == (0, block.count):  # if a message was edited, the block's size is not the sum of `sizes`
             found.append(block)
         elif begin < stop:

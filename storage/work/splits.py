@@ -29,7 +29,9 @@ def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk]
     `change` is called with the id and the record of each such chunk before it is added to the queue. It returns whether
     the message content changed, in which case the chunk is indexed again.
     """
-    work, queue, record = chunk.work, chunk.queue, chunk.record
+    work = chunk.work
+    queue = chunk.queue
+    record = chunk.record
     parts = _parts(record, runs)
     pieces = {first: _piece(record, first, count) for first, count in parts}
     pieces = {first: piece for first, piece in pieces.items() if piece.segments}
@@ -81,7 +83,9 @@ def _piece(record: Chunk, first: int, count: int) -> Chunk:
 
 def requeue_returned(chunk: ChunkHandle) -> None:
     """Update a chunk after the segments in `returned` were released from a lease."""
-    work, record, segments = chunk.work, chunk.record, chunk.segments
+    work = chunk.work
+    record = chunk.record
+    segments = chunk.segments
     returned, chunk.returned = chunk.returned, []
     runs = _runs_to_split(segments, {id(segment) for segment in returned if _needs_split(record, segment)})
     runs = runs[: work.pieces_left]
@@ -134,7 +138,8 @@ def _requeue(chunk: ChunkHandle, chunk_id: int, record: Chunk) -> None:
     attempts = max((segment.attempts for segment in record.segments if segment.due_ms != DEAD), default=0)
     if attempts < 2 or (record.extras is not None and record.extras.grouped):
         return
-    work, queue = chunk.work, chunk.queue
+    work = chunk.work
+    queue = chunk.queue
     doublings = min(attempts - 1, REQUEUE_DOUBLINGS_MAX)
     if work.tails.get(queue.number) == chunk_id:
         del work.tails[queue.number]

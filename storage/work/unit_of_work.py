@@ -350,7 +350,9 @@ class UnitOfWork:
 
     def chunks_between(self, queue: Queue, message_id: int, count: int) -> Iterator[tuple[OpenChunk | None, int, int]]:
         """Partition the ids `message_id` … `message_id + count - 1` into (chunk, first, end), with None for a gap."""
-        prefix, position, end = keys.chunk_prefix(queue.number), message_id, message_id + count
+        prefix = keys.chunk_prefix(queue.number)
+        position = message_id
+        end = message_id + count
         while position < end:
             found = self.state.floor(prefix, keys.u64(position))
             if found is not None:
@@ -392,7 +394,8 @@ class UnitOfWork:
 
     def remove_dead_chunk(self, number: int, chunk_id: int) -> None:
         """Remove a chunk whose queue was purged or deleted, with its timers."""
-        known, found = self._chunks.get((number, chunk_id)), self.state.get(keys.chunk_key(number, chunk_id))
+        known = self._chunks.get((number, chunk_id))
+        found = self.state.get(keys.chunk_key(number, chunk_id))
         record = records.decode_chunk(found or b"") if known is None else known.record
         for due_ms in sorted(tally(record.segments).dues):
             self.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))

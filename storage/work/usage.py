@@ -81,9 +81,11 @@ def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | 
     holders = _holders(work, name, owner, kind)
     if not holders:
         return None
-    quotas, usages = table(work.state), [used_by(work.state, each) for each in holders]
+    quotas = table(work.state)
+    usages = [used_by(work.state, each) for each in holders]
     for holder, usage in zip(holders, usages, strict=True):
-        limit, used = getattr(quotas.get(holder), kind, 0), getattr(usage, kind)
+        limit = getattr(quotas.get(holder), kind, 0)
+        used = getattr(usage, kind)
         if limit and (total := used + getattr(used_elsewhere(work.state, holder), kind)) >= limit:
             return Refused(QUOTA_EXCEEDED, limit, detail=kind, queue=holder, used=total)
         if holder == owner and used >= left:

@@ -43,7 +43,8 @@ def changed(chunk: ChunkHandle) -> None:
     """Record whether a chunk's message is a dead letter now."""
     if (found := find_step(chunk.work.state, chunk.queue.number, chunk.id, chunk.record)) is None:
         return
-    (record, step), (segment,) = found, chunk.segments
+    (record, step) = found
+    (segment,) = chunk.segments
     is_dead = segment.due_ms == DEAD or _is_in_dead_letter_queue(chunk.queue, segment)
     with OpenWorkflow(chunk.work, record) as workflow:
         if not workflow.awaits(step):
@@ -59,7 +60,9 @@ def moved(chunk: ChunkHandle, target: Queue, message_id: int) -> None:
     """Record the new place of a chunk's message, before it is added there."""
     if (found := find_step(chunk.work.state, chunk.queue.number, chunk.id, chunk.record)) is not None:
         record, step = found
-        step.queue, step.queue_number, step.message_id = target.name, target.number, message_id
+        step.queue = target.name
+        step.queue_number = target.number
+        step.message_id = message_id
         OpenWorkflow(chunk.work, record).put(step)
 
 

@@ -79,7 +79,8 @@ class OpenWorkflow:
     """A workflow that an entry is modifying. See the module docstring."""
 
     def __init__(self, work: Work, record: Workflow, *, is_new: bool = False) -> None:
-        self.work, self.record = work, record
+        self.work = work
+        self.record = record
         self._listed = None if is_new else self._listing_key()
         self._counted = (0, 0, 0, 0) if is_new else self._share()
 
@@ -144,7 +145,8 @@ class OpenWorkflow:
 
     def fail_step(self, step: Node, ending: Ending, reason: str) -> None:
         """End a step without a result. Unless a group tolerates that, the workflow gets the status `ending`."""
-        step.cause, step.reason = step.number, reason
+        step.cause = step.number
+        step.reason = reason
         self.end_node(step)
         if not step.is_tolerated:
             self.decide(ending, step.number)
@@ -153,7 +155,9 @@ class OpenWorkflow:
         """Set the final status, unless there is one."""
         record = self.record
         if record.ending is None:
-            record.ending, record.ended_ms, record.cause = ending, self.work.now_ms, cause
+            record.ending = ending
+            record.ended_ms = self.work.now_ms
+            record.cause = cause
 
     # --- the agenda ---
 
@@ -179,7 +183,9 @@ class OpenWorkflow:
         return stored.listing_prefix(record.catalog, record.status) + u32(record.number)
 
     def _update_listing(self) -> None:
-        state, record, key = self.work.state, self.record, self._listing_key()
+        state = self.work.state
+        record = self.record
+        key = self._listing_key()
         if key == self._listed:
             return
         if self._listed is None:
@@ -201,7 +207,9 @@ class OpenWorkflow:
         return (1, 0, 0, record.kept_bytes) if record.phase is Phase.KEPT else (0, 0, 0, 0)
 
     def _update_catalog(self) -> None:
-        work, queue, share = self.work, self.record.queues[0], self._share()
+        work = self.work
+        queue = self.record.queues[0]
+        share = self._share()
         if share == self._counted or (catalog := catalog_of(work.state, self.record)) is None:
             return
         workflows, nodes, size, kept = (after - before for after, before in zip(share, self._counted, strict=True))
@@ -217,7 +225,8 @@ class OpenWorkflow:
             work.state.delete(stored.catalog_key(queue))
 
     def _update_timer(self) -> None:
-        work, record = self.work, self.record
+        work = self.work
+        record = self.record
         if record.phase in (Phase.UPLOADING, Phase.KEPT):
             due_ms = record.expires_ms
         elif self.is_deleted or (record.phase is Phase.RUNNING and self.next_scheduled() is None):

@@ -312,8 +312,10 @@ SUBMITTING = re.compile(r"(?<!self)(?<!submitter)(\.submit|\.read_local)\(")
 def test_operations_reach_the_cluster_only_through_authorization() -> None:
     """Only the submitter, authorized local reads and the key cache use the gateway's client for operations."""
     api = Path(access.__file__).parents[1]
-    found = {str(path.relative_to(api)) for path in api.rglob("*.py") if re.search(r"CLIENT\]", path.read_text())}
-    doors = {"access/submitter.py", "native/submit.py", "access/key_cache.py"}
+    found = {
+        str(path.relative_to(api)) for path in api.rglob("*.py") if re.search(r"(CLIENT|CONTEXT)\]", path.read_text())
+    }
+    doors = {"gateway/submitter.py", "gateway/submit.py", "access/key_cache.py"}
     submitting = {name for name in found if SUBMITTING.search((api / name).read_text())}
     assert submitting <= doors
 

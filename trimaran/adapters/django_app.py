@@ -65,7 +65,8 @@ class DjangoApp(App):
     def __init__(self, backend: Any) -> None:
         options = translate(backend.options, DJANGO_OPTIONS, "OPTIONS")
         self.priorities = Priorities(options.get("PRIORITIES"))
-        self._backend, self._queue_settings = backend, options.get("QUEUE_SETTINGS", {})
+        self._backend = backend
+        self._queue_settings = options.get("QUEUE_SETTINGS", {})
         queues = [sanitize_name(name) for name in sorted(backend.queues)] or ["default"]
         super().__init__(
             options.get("URL"),
@@ -92,7 +93,8 @@ class DjangoApp(App):
 
     def register(self, task: Any) -> Task[Any, Any, Any]:
         """Make a Django task and its queue known to the worker. Raises `InvalidTask` if its options are invalid."""
-        path, queue = task.module_path, sanitize_name(task.queue_name)
+        path = task.module_path
+        queue = sanitize_name(task.queue_name)
         if queue not in self.queues or self._functions.get(path) is not task.func:
             with _LOCK:
                 self.queues = {queue: self._queue_settings} | self.queues  # Other threads may be iterating.
@@ -116,7 +118,8 @@ class DjangoApp(App):
         for schedule in self.schedules:
             if schedule.task.name == path:
                 schedule.priority = self.priorities.level(definition.priority)
-        self._functions[path], _DEFINITIONS[path] = task.func, definition
+        self._functions[path] = task.func
+        _DEFINITIONS[path] = definition
 
     def _add(self, name: str, **options: Any) -> None:
         def run(path: str = name, args: Any = (), kwargs: Any = None) -> Record:  # A schedule passes no arguments.
@@ -145,7 +148,8 @@ class DjangoApp(App):
 
     def _report_failure(self, failure: Failure) -> None:
         """Send `task_finished` for a task that could not do so, because it timed out, crashed or did not start."""
-        result_id, backend = f"{failure.queue}:{failure.id}", self._backend
+        result_id = f"{failure.queue}:{failure.id}"
+        backend = self._backend
         if result_id in self.reported_failures:
             self.reported_failures.discard(result_id)
         else:

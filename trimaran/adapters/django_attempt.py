@@ -66,7 +66,8 @@ def like_a_request() -> Iterator[None]:
 def run_attempt(backend: Any, path: str, args: list[Any], kwargs: dict[str, Any]) -> Record:
     """Call a task, and return the record of its success. A failure is raised, for the retry policy to decide."""
     attempt = _ATTEMPT.get()
-    message, result_id = attempt.message, f"{attempt.message.queue.name}:{attempt.message.id}"
+    message = attempt.message
+    result_id = f"{attempt.message.queue.name}:{attempt.message.id}"
     record = _start(attempt, new_record(path, args, kwargs, message.raw))
     result = to_result(backend, record, result_id, "RUNNING")
     signals.task_started.send_robust(type(backend), task_result=result)
@@ -106,7 +107,8 @@ def run_attempt(backend: Any, path: str, args: list[Any], kwargs: dict[str, Any]
 
 def _start(attempt: _Attempt, record: Record) -> Record:
     """Add the earlier attempts and the start of this one to a new record."""
-    previous, earlier = attempt.previous, attempt.message.attempt - 1
+    previous = attempt.previous
+    earlier = attempt.message.attempt - 1
     now = _now(previous.get("last_attempted_at") or record["enqueued_at"])
     workers = [*previous.get("worker_ids", []), *[""] * earlier][:earlier]
     return record | {

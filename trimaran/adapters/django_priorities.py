@@ -23,7 +23,8 @@ class Priorities:
         self._scale = sorted({0, *(DEFAULT_SCALE if configured is None else configured)})
         if len(self._scale) > len(DEFAULT_SCALE):
             raise ImproperlyConfigured(f"PRIORITIES can have at most ten values, including 0, not {self._scale}")
-        below, spare = self._scale.index(0), len(DEFAULT_SCALE) - len(self._scale)
+        below = self._scale.index(0)
+        spare = len(DEFAULT_SCALE) - len(self._scale)
         self._lowest_level = min(max(DEFAULT_SCALE.index(0) - below, 0), spare)
 
     def level(self, priority: int) -> int:

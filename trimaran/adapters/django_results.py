@@ -191,9 +191,11 @@ def _task(backend: Any, record: Record, queue: str) -> Any:
     """Return the task with the options that it was enqueued with. It is not validated, as settings may have changed."""
     try:
         known = load_task(record["task"])
-        kind, values = type(known), {field.name: getattr(known, field.name) for field in fields(known)}
+        kind = type(known)
+        values = {field.name: getattr(known, field.name) for field in fields(known)}
     except ImportError as error:
-        kind, values = base.Task, {field.name: field.default for field in fields(base.Task)}
+        kind = base.Task
+        values = {field.name: field.default for field in fields(base.Task)}
         values["func"] = _stand_in(record["task"], str(error))
     names = (record.get("queue_name", values["queue_name"]), *backend.queues)
     values["queue_name"] = next((name for name in names if sanitize_name(name) == queue), queue)

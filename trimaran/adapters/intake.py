@@ -43,7 +43,9 @@ class Intake:
     """
 
     def __init__(self, queue: AsyncQueue[Any], prefetch: int, notify: Callable[[], None], *, grows: bool) -> None:
-        self._queue, self._prefetch, self._notify = queue, prefetch, notify
+        self._queue = queue
+        self._prefetch = prefetch
+        self._notify = notify
         self._prefetcher = Prefetcher(self._on_fetched)
         self._finished_s: deque[float] = deque(maxlen=EXTRA_MAX + 1 if grows else 0)
         self._acks: set[asyncio.Future[bool | None]] = set()

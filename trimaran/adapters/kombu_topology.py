@@ -74,7 +74,8 @@ class Topology(virtual.Channel):
         **_: Any,
     ) -> Any:
         """Create the queue if it does not exist. An existing queue keeps its settings."""
-        queue, settings = queue or f"amq.gen-{uuid4()}", queue_settings(arguments or {})
+        queue = queue or f"amq.gen-{uuid4()}"
+        settings = queue_settings(arguments or {})
         try:
             info = self._queue(queue).info()
         except NotFound:
@@ -83,7 +84,8 @@ class Topology(virtual.Channel):
             self._create(queue, settings)
             ready = 0
         else:
-            ready, self._infos[queue] = info["ready"], info
+            ready = info["ready"]
+            self._infos[queue] = info
             if not passive and (expiry_ms := info["settings"].get(f"{EXPIRY}_ms")):
                 self._renew(queue, expiry_ms / 1000)
         if passive:
@@ -115,7 +117,8 @@ class Topology(virtual.Channel):
 
     def _renew(self, queue: str, expiry_s: float) -> None:
         """Make a declaration count as a use of the queue. The cluster's grace period covers those that are skipped."""
-        now_s, renewed_s = time.monotonic(), self._renewed_s.get(queue)
+        now_s = time.monotonic()
+        renewed_s = self._renewed_s.get(queue)
         if renewed_s is None or now_s - renewed_s >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
             self._queue(queue).create(delete_unused_after=expiry_s)
             self._renewed_s[queue] = now_s

@@ -29,7 +29,8 @@ def from_body(message: BaseMessage[Any]) -> bytes:
 
 def to_note(data: bytes) -> str:
     """Return a serialized result as a note, which must be text. Raises `ValueError` if it is too large."""
-    note, size = to_body(data), len(data)
+    note = to_body(data)
+    size = len(data)
     if isinstance(note, bytes) or note.startswith(BASE64):
         note = BASE64 + b64encode(data).decode()
         size = len(note)

@@ -9,7 +9,8 @@ log = logging.getLogger("trimaran")
 
 def warn_about_rules(framework: str, info: dict[str, Any], *, acks_early: bool = False) -> None:
     """Warn if a worker of `framework` breaks a rule of the queue that `info` describes."""
-    queue, settings = info["queue"], info["settings"]
+    queue = info["queue"]
+    settings = info["settings"]
     if settings["fifo"]:
         log.warning(
             "%s is a FIFO queue, but %s cannot give a task a group, and retries a task by sending it again, behind "

@@ -50,7 +50,9 @@ def _row(change: AuditedChangeOut) -> list[str]:
 
 
 def _detail(detail: DetailOut) -> str:
-    name, old, new = detail["name"], detail["old"], detail["new"]
+    name = detail["name"]
+    old = detail["old"]
+    new = detail["new"]
     if new is None:
         return f"{name} was {old}"
     return f"{name}={new}" if old is None else f"{name}: {old or 'none'} -> {new or 'none'}"

@@ -72,7 +72,8 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     Exit code 1: a node is unreachable, there is no leader, or there is a warning.
     """
     response = Client(url).request("GET", "/v1/cluster", returns=Status)
-    nodes, shards = response["nodes"], response["shards"]
+    nodes = response["nodes"]
+    shards = response["shards"]
     if json:
         print_json(response)
     else:
@@ -197,7 +198,9 @@ def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:
     """Add a node, and return the cluster's status once it has joined."""
     client.request("PUT", _path(name), {"address": address})
     remedy = f"{name} finishes joining automatically once it has caught up."
-    poller, needed_index, shown = Poller(client, remedy, timeout_s, outage_s=inf), 0, ""
+    poller = Poller(client, remedy, timeout_s, outage_s=inf)
+    needed_index = 0
+    shown = ""
     responses = poller.responses("GET", "/v1/cluster", returns=Status)
     while True:
         response = next(responses)
@@ -248,7 +251,8 @@ def _progress(response: Status, node: NodeStatus) -> str:
     """Describe how far a member has caught up, according to the leader."""
     if node["copy_percent"] is not None:
         return f"snapshot {node['copy_percent']} %"
-    commit_index, held_index = response["shards"][0]["commit_index"], node["held_index"]
+    commit_index = response["shards"][0]["commit_index"]
+    held_index = node["held_index"]
     if held_index is None or not node["reachable"]:
         return "unknown"
     return IN_SYNC if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"

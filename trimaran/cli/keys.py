@@ -160,14 +160,16 @@ def reset(
     from trimaran.api.access import new_keys
     from trimaran.api.access.reset_files import REPLACED_FILE, REQUEST_FILE, VALID_HOURS, ResetRequest, write_request
 
-    node, replaced = _node_of(data), data / REPLACED_FILE
+    node = _node_of(data)
+    replaced = data / REPLACED_FILE
     if seal_key_lost and replaced.exists():
         raise CommandError(f"{replaced} holds the secrets of an earlier reset: move it away first")
     if save_:
         check_can_save(force=force)
     if (data / REQUEST_FILE).exists():
         print_stderr("trimaran: this request replaces the one that was still pending")
-    key_id, secret = new_keys.new_id(), new_keys.new_secret()
+    key_id = new_keys.new_id()
+    secret = new_keys.new_secret()
     try:
         write_request(data, ResetRequest(key_id, secret, time.time() + VALID_HOURS * 3600, seal_key_lost, revoke))
     except OSError as error:

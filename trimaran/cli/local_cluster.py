@@ -46,7 +46,8 @@ class LocalNode:
     """One node of a local cluster. It exits when this process does."""
 
     def __init__(self, name: str, data: Path, http_port: int, peers: str, extra: tuple[str, ...] = ()) -> None:
-        self.name, self.url = name, f"http://127.0.0.1:{http_port}"
+        self.name = name
+        self.url = f"http://127.0.0.1:{http_port}"
         self.log = data / name / "log.json"
         self._argv = (
             *python("trimaran.cli.main", "serve", "--node", name, "--data", str(data / name)),
@@ -119,7 +120,8 @@ async def run_local(
         return 1
     for node in cluster if fresh else ():
         shutil.rmtree(data / node.name, ignore_errors=True)
-    has_data, stopping = (data / cluster[0].name).exists(), asyncio.Event()
+    has_data = (data / cluster[0].name).exists()
+    stopping = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
     try:
@@ -213,7 +215,8 @@ async def _create_shards(cluster: list[LocalNode], shards: int, stopping: asynci
 
 
 def _welcome(cluster: list[LocalNode], placement: list[str]) -> None:
-    last, urls = cluster[-1].url, ",".join(node.url for node in cluster)
+    last = cluster[-1].url
+    urls = ",".join(node.url for node in cluster)
     commands = shlex.quote(str(Path(sys.prefix) / "bin"))
     where = f"\n  export PATH={commands}:$PATH" if sys.prefix != sys.base_prefix else ""
     print_line(f"A cluster of {len(cluster)} is ready:")

@@ -63,7 +63,8 @@ def list_(
 
     With --json, one line for each message.
     """
-    client, found = Client(url), 0
+    client = Client(url)
+    found = 0
     while found < max_:
         params: dict[str, Any] = {"after": after, "limit": min(max_ - found, BATCH_MESSAGES_MAX)}
         if key is not None:
@@ -74,7 +75,8 @@ def list_(
             break
         for each in page:
             print_json(each) if json else _show(each)
-        found, after = found + len(page), page[-1]["message_id"]
+        found = found + len(page)
+        after = page[-1]["message_id"]
     if not found and not json:
         print_line(f"queue {printable(queue)} has no such message")
     elif found >= max_ and not json:
@@ -186,13 +188,15 @@ def await_(
     """
     if (message_id is None) == (key is None):
         raise UsageError("give either the message's id or --key")
-    client, left_ms = Client(url), wait
+    client = Client(url)
+    left_ms = wait
     while True:
         params: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
         wait_ms = min(left_ms, WAIT_MS_MAX)
         path = f"{path_of('queue', queue, 'await')}?{urlencode(params | {'wait_ms': wait_ms})}"
         result = client.request("GET", path, returns=CompletionOut)
-        message_id, left_ms = result["message_id"], left_ms - wait_ms
+        message_id = result["message_id"]
+        left_ms = left_ms - wait_ms
         has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
             break

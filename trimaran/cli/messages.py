@@ -144,7 +144,8 @@ def receive(
     With --json, one line for each message. Exit code 3: nothing was received.
     """
     params: dict[str, Any] = {"max": min(max_, BATCH_MESSAGES_MAX)}
-    client, left_ms = Client(url), wait
+    client = Client(url)
+    left_ms = wait
     if lease is not None:
         params["lease_ms"] = lease
     if consumer:
@@ -157,7 +158,8 @@ def receive(
         response = client.request(
             "POST", path_of("queue", queue, "receive"), {**params, "wait_ms": wait_ms}, returns=ReceivedOut
         )
-        messages, left_ms = response["messages"], left_ms - wait_ms
+        messages = response["messages"]
+        left_ms = left_ms - wait_ms
         if not messages and left_ms <= 0:
             if response.get("indexing"):
                 print_stderr("the filter has not been applied to all messages yet: retry, or add --wait")
@@ -259,7 +261,9 @@ def _settle(
     quiet: bool = False,
 ) -> int:
     done = f"{verb}ed"
-    receipts, settled, failed = list(receipts), 0, 0
+    receipts = list(receipts)
+    settled = 0
+    failed = 0
     for start in range(0, len(receipts), BATCH_MESSAGES_MAX):
         params = {"receipts": receipts[start : start + BATCH_MESSAGES_MAX]} | (more or {})
         for result in client.request("POST", path_of("queue", queue, verb), params, returns=ResultsOut)["results"]:

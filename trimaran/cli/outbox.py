@@ -158,7 +158,8 @@ def discard(
     trimaran outbox discard 17 --django --yes
     ```
     """
-    chosen, (opened, _) = _chosen(ids, all_), _open(database, django, using)
+    chosen = _chosen(ids, all_)
+    (opened, _) = _open(database, django, using)
     confirm("The messages of these rows will never be sent.", yes=yes)
     return _report("discarded", ids, _with_store(opened, lambda store: store.discard(chosen)), json)
 

@@ -48,7 +48,8 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 
 def _cell(result: QuotaOut, column: str) -> str:
-    limit, used = result["limits"].get(column), result["used"].get(column)
+    limit = result["limits"].get(column)
+    used = result["used"].get(column)
     if limit is None:
         return "" if used is None else f"{used:,}"
     return f"{limit:,}" if used is None else f"{used:,} of {limit:,}"

@@ -70,7 +70,8 @@ def recover(
 
     try:
         with survivor(data, read_keys(storage_key or recorded_location(data))) as node:
-            name, found = node.identity.node, node.summarize()
+            name = node.identity.node
+            found = node.summarize()
             _show(node, found, json=json)
             if not force:
                 return Exit.DONE
@@ -163,7 +164,8 @@ def _warn(node: Survivor, found: StoreSummary) -> None:
 
 
 def _warn_of_shards(node: Survivor, found: list[StoreSummary], plan: ShardRecovery) -> None:
-    summaries, warnings = {shard.number: each for shard, each in zip(node.shards, found, strict=True)}, []
+    summaries = {shard.number: each for shard, each in zip(node.shards, found, strict=True)}
+    warnings = []
     for shard, after in sorted(plan.changes, key=lambda change: change[0].number):
         each = summaries[shard.number]
         lines = _losses(shard, each)

@@ -53,7 +53,9 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
     trimaran redrive reasons orders-dead
     ```
     """
-    client, path, after = Client(url), path_of("queue", queue, "dead-letters"), 0
+    client = Client(url)
+    path = path_of("queue", queue, "dead-letters")
+    after = 0
     groups: dict[tuple[str, str], DeadGroupOut] = {}
     while True:
         response = client.request("GET", f"{path}?group_by=reason&after={after}", returns=DeadLettersOut)
@@ -250,14 +252,16 @@ def _filter(text: str | None, reason: str | dict[str, str] | None, source: str |
 
 def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) -> int:
     destinations: dict[str, int] = {}
-    held, after = 0, 0
+    held = 0
+    after = 0
     while True:
         response = client.request(
             "POST", path_of("queue", queue, "redrive"), params | {"dry_run": True, "after": after}, returns=PreviewOut
         )
         for name, count in response["destinations"].items():
             destinations[name] = destinations.get(name, 0) + count
-        held, after = held + response["held"], response["after"]
+        held = held + response["held"]
+        after = response["after"]
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
@@ -292,7 +296,8 @@ def _report(client: Client, task: RedriveOut, *, wait: bool, json: bool) -> int:
 
 def _wait(client: Client, task: RedriveOut) -> RedriveOut:
     """Print a task's progress until it has ended, and return its final state."""
-    queue, number = task["queue"], task["task"]
+    queue = task["queue"]
+    number = task["task"]
     poller = Poller(client, f"The task continues. Follow it with: trimaran redrive show {queue} {number} --wait")
     responses = poller.responses("GET", path_of("queue", queue, "redrive", str(number)), returns=RedriveOut)
     while task["state"] == "running":
@@ -303,6 +308,7 @@ def _wait(client: Client, task: RedriveOut) -> RedriveOut:
 
 def _joined(one: DeadGroupOut, other: DeadGroupOut) -> DeadGroupOut:
     """Merge a group's counts from two pages. `other` is from the later page."""
-    first, last = min(one["first_given_up"], other["first_given_up"]), max(one["last_given_up"], other["last_given_up"])
+    first = min(one["first_given_up"], other["first_given_up"])
+    last = max(one["last_given_up"], other["last_given_up"])
     count = one["count"] + other["count"]
     return one | {"count": count, "last_id": other["last_id"], "first_given_up": first, "last_given_up": last}

@@ -92,7 +92,8 @@ def put(
     if topic is not None:
         if body is not None:
             raise UsageError("give either a queue or --topic")
-        target, body = {"topic": topic}, queue
+        target = {"topic": topic}
+        body = queue
     elif body is None:
         raise UsageError("a destination and a body are required: NAME QUEUE BODY, or NAME BODY --topic TOPIC")
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
@@ -156,7 +157,8 @@ def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> int:
 
 
 def _print_next(response: SchedulePutOut | ScheduleOut, *, json: bool) -> int:
-    name, times = printable(response["schedule"]), response["next"]
+    name = printable(response["schedule"])
+    times = response["next"]
     if json:
         print_json(response)
     elif times:

@@ -121,12 +121,15 @@ def _wait(client: Client, requested_ms: dict[int, int], first: Status, timeout_s
     poller = Poller(
         client, "The scrub continues if the cluster is running. For its result: trimaran doctor.", timeout_s
     )
-    before, terms, repeat_s = _replicas(first), _terms(first), inf
+    before = _replicas(first)
+    terms = _terms(first)
+    repeat_s = inf
     repair_deadlines_s: dict[tuple[int, str], float] = {}
     responses = poller.responses("GET", "/v1/cluster", returns=Status)
     while True:
         response = next(responses)
-        replicas, now_s = _replicas(response), poller.elapsed_s
+        replicas = _replicas(response)
+        now_s = poller.elapsed_s
         progress = {
             (shard, name): _has_finished(replica, requested_ms[shard])
             for (shard, name), replica in replicas.items()

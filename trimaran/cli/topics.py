@@ -208,7 +208,8 @@ def publish(
     message = as_message(read_body(body)) | {"routing_key": routing_key}
     message |= {"attributes": dict(map(read_attribute, attribute))} if attribute else {}
     message |= {} if group is None else {"group": group}
-    path, batch = path_of("topic", topic, "messages"), {"messages": [message]}
+    path = path_of("topic", topic, "messages")
+    batch = {"messages": [message]}
     if dry_run:
         verdicts = Client(url).request("POST", f"{path}?dry_run=true", batch, returns=DryRunOut)
         print_json(verdicts) if json else _print_verdicts(verdicts["messages"][0])
@@ -239,7 +240,8 @@ def where(
 
 
 def _print_routes(result: RoutedOut) -> None:
-    number, queues = result["message_id"], result["queues"]
+    number = result["message_id"]
+    queues = result["queues"]
     if not queues:
         print_line(f"message {number} went nowhere: no subscription matches")
         return

@@ -128,7 +128,8 @@ def reasons_against_stopping(cluster: Status, name: str, needed_index: int | Non
     if name not in {node["name"] for node in nodes}:
         raise CommandError(printable(f"{name} is not a member: name one of {', '.join(n['name'] for n in nodes)}"))
     voters = [node for node in nodes if node["role"] == "voter"]
-    others, majority = [node for node in voters if node["name"] != name], len(voters) // 2 + 1
+    others = [node for node in voters if node["name"] != name]
+    majority = len(voters) // 2 + 1
     if len(others) < majority and shard:
         if cluster.get("shards_changing"):  # the change may add a replica
             return [in_shard(shard, "it has too few replicas")]
@@ -172,7 +173,9 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     ```
     """
     found = _read_upgrade(Client(url))
-    level, possible, nodes = found["level"], found["possible_level"], found["nodes"]
+    level = found["level"]
+    possible = found["possible_level"]
+    nodes = found["nodes"]
     if json:
         print_json(found)
         return Exit.DONE
@@ -203,7 +206,8 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
     """
     client = Client(url)
     found = _read_upgrade(client)
-    level, possible = found["level"], found["possible_level"]
+    level = found["level"]
+    possible = found["possible_level"]
     if not found["is_complete_view"]:
         raise CommandError(f"the node that answered still runs release {FIRST_RELEASE}: upgrade every node first")
     if obstacle := _obstacle(found):

@@ -17,7 +17,8 @@ from trimaran.tasks import command
 from trimaran.tasks.worker import CONCURRENCY, GRACE_S
 
 AT_LEAST_ONE = validators.Number(gte=1)
-GRACE_MS, LEASE_MS = round(1000 * GRACE_S), round(1000 * LEASE_S)
+GRACE_MS = round(1000 * GRACE_S)
+LEASE_MS = round(1000 * LEASE_S)
 LEASE_MS_MAX = 12 * 3600 * 1000
 
 

@@ -58,8 +58,10 @@ def list_(
     """
     if limit < 1:
         raise UsageError("--limit must be at least 1")
-    client, path = Client(url), f"{path_of('queue', queue, 'workflows')}?status={status}"
-    found, start = list[WorkflowSummaryOut](), ""
+    client = Client(url)
+    path = f"{path_of('queue', queue, 'workflows')}?status={status}"
+    found = list[WorkflowSummaryOut]()
+    start = ""
     while True:
         page = client.request("GET", f"{path}&limit={min(PAGE, limit - len(found))}{start}", returns=WorkflowsOut)
         found += page["workflows"]
@@ -113,7 +115,8 @@ def cancel(workflow: Workflow, /, *, yes: Yes = False, url: Url = DEFAULT_URL, j
     trimaran workflows cancel w7:images --yes
     ```
     """
-    client, path = Client(url), _path(workflow)
+    client = Client(url)
+    path = _path(workflow)
     confirm("This removes the workflow's remaining steps, and cannot be undone.", yes=yes)
     client.request("POST", f"{path}/cancel")
     found = client.request("GET", path, returns=WorkflowOut)

@@ -63,7 +63,9 @@ ATTRIBUTES: dict[str, Renames] = {
 TASK_OPTIONS = _ONCE = {"once": "idempotency_key"}
 DJANGO_OPTIONS = {"SETTINGS": "QUEUE_SETTINGS"}
 
-_KIND, _MOST, _AHEAD = {"kind": "body_type"}, {"most": "max_messages"}, {"ahead": "prefetch"}
+_KIND = {"kind": "body_type"}
+_MOST = {"most": "max_messages"}
+_AHEAD = {"ahead": "prefetch"}
 _CLIENT_METHODS = {
     "__init__": {"patience": "retry_timeout"},
     "queue": _KIND,
@@ -152,7 +154,8 @@ def _forwarding(name: str) -> property:
 
 def _accepting(function: Callable[..., Any], renames: Renames) -> Callable[..., Any]:
     """Wrap `function` so that it also accepts the keys of `renames` as keyword arguments."""
-    aliases, owner = frozenset(renames), f"{function.__qualname__}()"
+    aliases = frozenset(renames)
+    owner = f"{function.__qualname__}()"
 
     def call(*args: Any, **kwargs: Any) -> Any:
         return function(*args, **(kwargs if aliases.isdisjoint(kwargs) else translate(kwargs, renames, owner)))

@@ -44,7 +44,8 @@ class _Result(Future[T]):
         super().__init__()
         if is_gevent_active():
             self._condition = threading.Condition(unpatched("_thread", "RLock")())
-        self._owner, self._finished = owner, Event()
+        self._owner = owner
+        self._finished = Event()
         self.add_done_callback(_Result._wake)
 
     def result(self, timeout: float | None = None) -> T:
@@ -70,7 +71,8 @@ class _Loop:
         self._reset()
 
     def _reset(self) -> None:
-        self._start_lock, self._inline_lock = native_lock(), native_lock()
+        self._start_lock = native_lock()
+        self._inline_lock = native_lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_thread = False
         self._running_thread: int | None = None
@@ -175,7 +177,8 @@ class _Loop:
         """Run the loop in this thread until a coroutine finishes, or for one slice."""
         outer = asyncio._get_running_loop()
         asyncio._set_running_loop(None)
-        self._running_thread, timer = thread_id(), loop.call_later(INLINE_SLICE_S, loop.stop)
+        timer = loop.call_later(INLINE_SLICE_S, loop.stop)
+        self._running_thread = thread_id()
         try:
             loop.run_forever()
         finally:

@@ -51,7 +51,9 @@ class BaseQueue(Generic[T]):
     """A queue's name and body codec, and the requests that settle its messages."""
 
     def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:
-        self.client, self.name, self.codec = client, name, BodyCodec(body_type)
+        self.client = client
+        self.name = name
+        self.codec = BodyCodec(body_type)
         self.path = f"/v1/queues/{quote(name, safe='')}"
         self.acks: Batcher[Ack, bool | None] = Batcher(self._post_acks, ack_bytes, ACKS_BYTES_MAX)
         """Batches acks. A result is True if the ack succeeded, False if the lease was lost, and None if an earlier

@@ -30,7 +30,9 @@ class Batcher(Generic[A, B]):
         size: Callable[[A], int],
         bytes_max: int = BATCH_BYTES_MAX,
     ) -> None:
-        self._send_batch, self._size, self._bytes_max = send_batch, size, bytes_max
+        self._send_batch = send_batch
+        self._size = size
+        self._bytes_max = bytes_max
         self._waiting: deque[tuple[A, asyncio.Future[B]]] = deque()
         self._in_flight: set[asyncio.Task[None]] = set()
 
@@ -93,7 +95,8 @@ class Batcher(Generic[A, B]):
                 if len(batch) == 1:
                     _fail(batch, error)
                     return
-                half, batch = batch[: len(batch) // 2], batch[len(batch) // 2 :]
+                half = batch[: len(batch) // 2]
+                batch = batch[len(batch) // 2 :]
                 await self._send(half)
             except APIError as rejection:
                 if len(batch) == 1:

@@ -68,14 +68,16 @@ class Client(Aliased):
 
     @core.setter
     def core(self, core: AsyncClient) -> None:
-        self._core, self._direct = core, DirectConnection(core.nodes)
+        self._core = core
+        self._direct = DirectConnection(core.nodes)
 
     def reset_after_fork(self) -> AsyncClient:
         """Internal: replace the client inherited from the parent process, and return the inherited one.
 
         The parent keeps its connections and leases.
         """
-        inherited, self.core = self._core, self._create_core()
+        inherited = self._core
+        self.core = self._create_core()
         return inherited
 
     @overload
@@ -124,7 +126,9 @@ class Queue(Aliased, Generic[T]):
     """A handle for a queue, returned by `Client.queue`. `AsyncQueue` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
-        self._client, self.name, self._body_type = client, name, body_type
+        self._client = client
+        self.name = name
+        self._body_type = body_type
         self._core: AsyncQueue[T] | None = None
 
     @property
@@ -142,7 +146,8 @@ class Queue(Aliased, Generic[T]):
 
     def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk."""
-        core, direct = self.core, self._client._direct
+        core = self.core
+        direct = self._client._direct
         if not direct.acquire():  # Concurrent sends are batched on the background loop.
             return LOOP.run(core.send(body, idempotency_key=idempotency_key, **options))
         try:
@@ -294,7 +299,9 @@ class Topic(Aliased, Generic[T]):
     """A handle for a topic, returned by `Client.topic`. `AsyncTopic` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
-        self._client, self.name, self._body_type = client, name, body_type
+        self._client = client
+        self.name = name
+        self._body_type = body_type
 
     @property
     def core(self) -> AsyncTopic[T]:
@@ -327,7 +334,8 @@ class Topic(Aliased, Generic[T]):
         self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[str]:
         """Publish a message, and return the names of the queues that received it."""
-        core, direct = self.core, self._client._direct
+        core = self.core
+        direct = self._client._direct
         if not direct.acquire():
             return LOOP.run(core.publish(body, routing_key=routing_key, idempotency_key=idempotency_key, **options))
         try:
@@ -344,7 +352,8 @@ class Schedule:
     """A handle for a schedule, returned by `Client.schedule`. See `AsyncSchedule` for arguments and errors."""
 
     def __init__(self, client: Client, name: str) -> None:
-        self._client, self.name = client, name
+        self._client = client
+        self.name = name
 
     @property
     def core(self) -> AsyncSchedule:

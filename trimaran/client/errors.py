@@ -35,7 +35,8 @@ class Unavailable(TrimaranError):
         self, detail: str, outcome: Literal["not_done", "unknown"], failures: dict[str, str] | None = None
     ) -> None:
         super().__init__(detail, outcome)
-        self.detail, self.outcome = detail, outcome
+        self.detail = detail
+        self.outcome = outcome
         self.failures = failures or {}
         """The last error from each node, by URL."""
 
@@ -61,7 +62,8 @@ class TaskFailed(TrimaranError):
 
     def __init__(self, task: str, reason: str) -> None:
         super().__init__(task, reason)
-        self.task, self.reason = task, reason
+        self.task = task
+        self.reason = reason
 
     def __str__(self) -> str:
         return f"{self.task}: {self.reason}"
@@ -101,7 +103,8 @@ class APIError(TrimaranError, Aliased):
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__(status, problem)
-        self.status, self.problem = status, problem
+        self.status = status
+        self.problem = problem
         self.title, self.detail, self.remedy = (
             str(problem.get(name) or "").rstrip(".") for name in ("title", "detail", "remedy")
         )

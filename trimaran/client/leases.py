@@ -72,7 +72,8 @@ class Leases:
 
     def track(self, message: LeasedMessage) -> None:
         """Start extending a message's lease."""
-        self._held[message.receipt], message.is_held = message, True
+        self._held[message.receipt] = message
+        message.is_held = True
         if self._renewer is None or self._renewer.done():
             self._renewer = asyncio.create_task(self._renew())
 
@@ -130,9 +131,11 @@ class Leases:
         ]
 
     async def _extend(self, messages: list[LeasedMessage]) -> None:
-        sent_s, lease_ms = now_s(), messages[0].lease_ms
+        sent_s = now_s()
+        lease_ms = messages[0].lease_ms
         params = {"receipts": [message.receipt for message in messages], "lease_ms": lease_ms}
-        nodes, path = self._nodes, f"{messages[0].queue.path}/extend"
+        nodes = self._nodes
+        path = f"{messages[0].queue.path}/extend"
         # A partitioned node never responds, so time out early enough to try another node before the lease expires.
         response_timeout_s = (
             min(RESPONSE_TIMEOUT_S, lease_ms / 1000 / RENEWAL_DIVISOR) if len(nodes.urls) > 1 else RESPONSE_TIMEOUT_S

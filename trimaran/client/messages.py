@@ -27,7 +27,9 @@ log = logging.getLogger("trimaran")
 
 def fit_reason(reason: str) -> str:
     """Truncate a failure reason. A traceback first loses its outermost frames, because it ends with the exception."""
-    encoded, header, frame = reason.encode(errors="replace"), b"Traceback (most recent call last):\n", b'\n  File "'
+    encoded = reason.encode(errors="replace")
+    header = b"Traceback (most recent call last):\n"
+    frame = b'\n  File "'
     if len(encoded) > REASON_BYTES_MAX and encoded.startswith(header) and frame in encoded:
         header += b"  ..."
         start = encoded.find(frame, len(encoded) + len(header) - REASON_BYTES_MAX)
@@ -108,9 +110,11 @@ class AsyncMessage(BaseMessage[T]):
         then unknown, so it is extended immediately.
         """
         super().__init__(raw, queue.codec.decode)
-        self.queue, self.lease_ms = queue, lease_ms
+        self.queue = queue
+        self.lease_ms = lease_ms
         self.lease_deadline_s = now_s() + lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR if is_repeat else 1)
-        self.is_held, self.is_lost = False, False
+        self.is_held = False
+        self.is_lost = False
         self._lost_reason = ""
         self.pending_acks: set[asyncio.Future[bool | None]] | None = None
         """Internal: if set, the block's ack is sent in the background, and its future is added to this set."""
@@ -229,7 +233,8 @@ class AsyncMessage(BaseMessage[T]):
         self._untrack()
         if self._may_be_acked:
             return
-        self.is_lost, self._lost_reason = True, reason
+        self.is_lost = True
+        self._lost_reason = reason
         if self._on_return is not None:
             self._on_return(self)
         if self._worker is not None:
@@ -252,7 +257,8 @@ class AsyncMessage(BaseMessage[T]):
                 try:
                     await self._commit(sends or [])
                 except APIError as rejection:
-                    error, self.logs_failure = rejection, True
+                    error = rejection
+                    self.logs_failure = True
             if error is not None:
                 await self._settle_failure(error, is_stopping=_stops_consumer(error, worker))
         except (LeaseLost, Unavailable, APIError) as failure:

@@ -210,10 +210,13 @@ class Nodes:
             failed: The URL and the failure of a first attempt that the caller has made.
             is_repeat: Whether the request may have taken effect already.
         """
-        attempts, untrusted, first_failure_s = 0, 0, 0.0
+        attempts = 0
+        untrusted = 0
+        first_failure_s = 0.0
         failures: dict[str, str] = {}
         while True:
-            url, attempts = self.urls[0], attempts + 1
+            url = self.urls[0]
+            attempts = attempts + 1
             if failed is not None:
                 (url, failure), failed = failed, None
             else:

@@ -50,7 +50,9 @@ class Prefetcher:
             name: The consumer's name. By default it is a new one.
             can_stop: Returns whether marking an unsettled message as lost stops its processing.
         """
-        self.name, self._grace_s, self._can_stop = name or new_worker_name(), return_after_s(), can_stop
+        self.name = name or new_worker_name()
+        self._grace_s = return_after_s()
+        self._can_stop = can_stop
         self._grace_timers: dict[AsyncQueue[str], asyncio.TimerHandle] = {}
         self._lingering: list[tuple[AsyncQueue[str], Subscription[str]]] = []
         """The subscriptions of removed queues, which stay without credit while messages are unsettled."""
@@ -59,10 +61,12 @@ class Prefetcher:
         self.fetched: dict[str, AsyncMessage[str]] = {}
         """Buffered messages that the consumer has not taken yet, by receipt."""
         self.unsettled: dict[str, AsyncMessage[str]] = {}
-        self._notify, self._lease = notify, lease
+        self._notify = notify
+        self._lease = lease
         self._queues: list[AsyncQueue[str]] = []
         self._subscriptions: dict[AsyncQueue[str], Subscription[str]] = {}
-        self._changed, self._polling = asyncio.Event(), asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._polling = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._error: Exception | None = None
 
@@ -91,7 +95,8 @@ class Prefetcher:
             for other in self._subscriptions.values():
                 other.set_credit(min(other.credit, 1))
             params = worker_params(self.name, lease or self._lease, self._grace_s)
-            deliver, on_presence = partial(self._on_messages, queue), partial(self._on_presence, queue)
+            deliver = partial(self._on_messages, queue)
+            on_presence = partial(self._on_presence, queue)
             self._subscriptions[queue] = Subscription(queue, params, deliver, self._on_stop, on_presence)
             self._subscriptions[queue].start()
         self._queues.insert(0, queue)

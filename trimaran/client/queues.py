@@ -252,7 +252,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
 
     async def dead_letter_counts(self) -> dict[str, int]:
         """Return the number of dead letters for each reason, most frequent first."""
-        counts, after = Counter[str](), 0
+        counts = Counter[str]()
+        after = 0
         while True:
             page = (await self.client.nodes.request("GET", f"{self.path}/dead-letters?after={after}")).document
             for group in page["groups"]:
@@ -299,7 +300,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
                 return result
             if now_s() >= until_s:
                 raise TimeoutError(f"message {result['message_id']} of {self.name} is still {result['state']}")
-            message_id, key = result["message_id"], None
+            message_id = result["message_id"]
+            key = None
 
     async def pause(self) -> None:
         """Stop delivering messages. Sends are still accepted, and leased messages can still be acked."""

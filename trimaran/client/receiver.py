@@ -34,13 +34,15 @@ class Receiver(Generic[T]):
     def __init__(self, queue: BaseQueue[T], prefetch: int, params: dict[str, Any]) -> None:
         if prefetch < 1:
             raise ValueError(f"prefetch must be at least 1, not {prefetch}")
-        self._queue, self._prefetch = queue, prefetch
+        self._queue = queue
+        self._prefetch = prefetch
         self._subscription = Subscription(queue, params, self._on_messages, self._on_stop)
         self._fetched: deque[AsyncMessage[T]] = deque()
         self._acks: set[asyncio.Future[bool | None]] = set()
         self._changed = asyncio.Event()
         self._error: Exception | None = None
-        self._streak, self._taken_s = 0, 0.0
+        self._streak = 0
+        self._taken_s = 0.0
         self._is_closed = self._is_waiting = False
         self._away_timer: asyncio.TimerHandle | None = None
 
@@ -97,7 +99,8 @@ class Receiver(Generic[T]):
 
     def _on_ack(self, ack: asyncio.Future[bool | None]) -> None:
         """With short work, refill the buffer once it is half empty. A request costs as much as many messages."""
-        buffered, work_s = len(self._fetched), time.monotonic() - self._taken_s
+        buffered = len(self._fetched)
+        work_s = time.monotonic() - self._taken_s
         if not buffered:  # The consumer waits for this ack, which does not count as work.
             ack.add_done_callback(lambda _: setattr(self, "_taken_s", time.monotonic() - work_s))
         is_short = work_s < SHORT_WORK_S and self._streak >= SHORT_WORK_STREAK

@@ -34,7 +34,8 @@ class AsyncSchedule:
     """
 
     def __init__(self, nodes: Nodes, name: str) -> None:
-        self._nodes, self.name = nodes, name
+        self._nodes = nodes
+        self.name = name
         self._path = f"/v1/schedules/{quote(name, safe='')}"
 
     async def create(self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:

@@ -58,8 +58,12 @@ class Subscription(Generic[T]):
         on_stop: Callable[[Exception | None], None],
         on_presence: Callable[[bool], None] = lambda is_present: None,
     ) -> None:
-        self._queue, self._params, self._deliver, self.on_stop = queue, params, deliver, on_stop
-        self._on_presence, self._stays_subscribed = on_presence, "return_after_ms" in params
+        self._queue = queue
+        self._params = params
+        self._deliver = deliver
+        self.on_stop = on_stop
+        self._on_presence = on_presence
+        self._stays_subscribed = "return_after_ms" in params
         self._accepted: tuple[Stream, int] | None = None
         """The latest subscription that a node has accepted with `return_after_ms`."""
         self._urgent_until_s = -math.inf
@@ -75,7 +79,8 @@ class Subscription(Generic[T]):
 
     def set_credit(self, credit: int) -> None:
         """Set the number of messages to deliver from now on."""
-        change, self.credit = credit - self.credit, credit
+        change = credit - self.credit
+        self.credit = credit
         if self._pushing is not None:
             if change:
                 self._pushing[0].add_credit(self._pushing[1], change)
@@ -135,7 +140,8 @@ class Subscription(Generic[T]):
         return time.monotonic() < self._urgent_until_s
 
     def _reset(self) -> None:
-        self._task, self.credit = None, 0
+        self._task = None
+        self.credit = 0
         self._queue.client.subscriptions.discard(self)
         if self._carried is not None:
             (_, acked), self._carried = self._carried, None
@@ -158,7 +164,9 @@ class Subscription(Generic[T]):
 
     async def _follow(self, stream: Stream) -> None:
         """Receive on the stream until it fails or is retired."""
-        ended, late, errors = asyncio.Event(), list[str](), list[Exception]()
+        ended = asyncio.Event()
+        late = list[str]()
+        errors = list[Exception]()
 
         def on_messages(items: list[dict[str, Any]]) -> None:
             if self._pushing is not pushing:
@@ -174,7 +182,8 @@ class Subscription(Generic[T]):
             # While any node lacks the feature, the cluster's level is too low to end leases.
             if self._stays_subscribed:
                 self._accepted = None if "return_after_ms" in stream.missing_features else pushing
-                self._is_absent, self._urgent_until_s = False, -math.inf
+                self._is_absent = False
+                self._urgent_until_s = -math.inf
                 self._on_presence(True)
 
         async def unsubscribe() -> None:

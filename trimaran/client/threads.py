@@ -89,7 +89,8 @@ class Event:
         return self._wait(lock.release, lambda: lock.acquire(timeout=-1 if timeout is None else max(0, timeout)))
 
     def _wait_in_greenlet(self, timeout: float | None) -> bool:
-        loop, event = import_module("gevent").get_hub().loop, import_module("gevent.event").Event()
+        loop = import_module("gevent").get_hub().loop
+        event = import_module("gevent.event").Event()
         with loop.async_() as watcher:
             watcher.start(lambda: None)  # A hub without any active watcher raises `LoopExit`.
             try:

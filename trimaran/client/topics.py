@@ -25,7 +25,9 @@ class AsyncTopic(Aliased, Generic[T]):
     """
 
     def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:
-        self.client, self.name, self.codec = client, name, BodyCodec(body_type)
+        self.client = client
+        self.name = name
+        self.codec = BodyCodec(body_type)
         self.path = f"/v1/topics/{quote(name, safe='')}"
 
     async def create(self, *, fifo: bool = False) -> Self:

@@ -12,7 +12,8 @@ from trimaran.client.subscription import receive_params
 
 RETURN_AFTER_S, RETURN_AFTER_S_MIN, RETURN_AFTER_S_MAX = 3.0, 1.0, 60.0
 """How long a worker has to reconnect before its jobs go to other workers."""
-SILENCE_MS_MIN, SILENCE_MS_MAX = 75_000, 12 * 3600 * 1000
+SILENCE_MS_MIN = 75_000
+SILENCE_MS_MAX = 12 * 3600 * 1000
 
 
 def new_worker_name() -> str:

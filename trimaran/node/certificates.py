@@ -47,8 +47,12 @@ CLOCK_SKEW = timedelta(days=1)
 """Certificates are backdated by this much, because the machines' clocks may differ."""
 ALWAYS = datetime(2000, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
 """Validity period of derived certificates, which are regenerated at every start and must work with any clock."""
-CA_KEY, CA_CERT, NODE_CERT, NODE_KEY = "ca.key", "ca.crt", "node.crt", "node.key"
-BOTH_CERTS, HOSTS = "both.crt", "hosts.json"
+CA_KEY = "ca.key"
+CA_CERT = "ca.crt"
+NODE_CERT = "node.crt"
+NODE_KEY = "node.key"
+BOTH_CERTS = "both.crt"
+HOSTS = "hosts.json"
 
 _USAGE = (
     *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement"),
@@ -87,7 +91,8 @@ def create_ca(
                 f"{directory / name} exists: replacing the CA would invalidate its certificates; "
                 "choose another directory"
             )
-    key, not_before = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
+    key = ec.generate_private_key(ec.SECP256R1())
+    not_before = now or datetime.now(UTC)
     # Each CA needs a unique name: during a rotation both are trusted, and the issuer is looked up by name.
     certificate = _self_sign(f"Trimaran CA {secrets.token_hex(4)}", key, not_before, not_before + timedelta(days=days))
     contents = {CA_KEY: _pem(key), CA_CERT: _pem(certificate)}
@@ -230,7 +235,8 @@ def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[Cert
         for file in files:
             for certificate in _read(file):
                 found.setdefault(certificate, file)
-    authorities, today = [each for each in found if _is_authority(each)], now or datetime.now(UTC)
+    authorities = [each for each in found if _is_authority(each)]
+    today = now or datetime.now(UTC)
     return [
         CertificateSummary(
             _common_name(each),

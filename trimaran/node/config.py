@@ -255,7 +255,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return config
 
 
-TLS_FILES, HTTPS_FILES = ("tls_ca", "tls_cert", "tls_key"), ("https_cert", "https_key")
+TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
+HTTPS_FILES = ("https_cert", "https_key")
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
 LEGACY_SETTINGS = ("journal_keep_bytes", "tls_insecure")
 """Settings of earlier releases: accepted as flags, in the environment and in the file, but never listed."""
@@ -308,7 +309,8 @@ def check(config: Config) -> None:
     """Validate the constraints that involve several fields or a format. Raises `ConfigError`."""
     if not NODE_NAME.fullmatch(config.node):
         raise ConfigError(f"--node {config.node!r}: use 1 to 32 letters, digits, - and _, starting with a letter")
-    http, raft = _address(config.http), _address(config.raft) if config.raft else None
+    http = _address(config.http)
+    raft = _address(config.raft) if config.raft else None
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
     _check_peers(config, raft)

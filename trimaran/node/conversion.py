@@ -26,7 +26,8 @@ _log = structlog.get_logger()
 
 
 def _convert(config: Config, directory: Path) -> None:
-    keys, tolerance = read_keys(config.storage_key), KnownDamage(directory, ScrubCounters()).tolerance
+    keys = read_keys(config.storage_key)
+    tolerance = KnownDamage(directory, ScrubCounters()).tolerance
     if read_damage_record(directory) or verify_after_crash(directory, tolerance.state_cause, keys):
         raise ConversionError(f"it is damaged: {REPAIR_FIRST}")
     began_s = logged_s = time.monotonic()
@@ -45,7 +46,8 @@ def _convert(config: Config, directory: Path) -> None:
 def main() -> None:
     """The arguments are the supervisor's pid, the node's `Config` as JSON, and the replica's directory."""
     die_with_parent(int(sys.argv[1]))
-    config, directory = Config.from_json(sys.argv[2]), Path(sys.argv[3])
+    config = Config.from_json(sys.argv[2])
+    directory = Path(sys.argv[3])
     configure_logging(config.log_format, config.log_level, node=config.node, process=directory.name)
     try:
         _convert(config, directory)

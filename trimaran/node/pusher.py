@@ -44,7 +44,9 @@ _log = structlog.get_logger()
 
 async def run(config: Config, process: GatewayConfig) -> None:
     """Deliver until SIGTERM."""
-    loop, stopped, timeout_ms = asyncio.get_running_loop(), asyncio.Event(), config.request_timeout_ms
+    loop = asyncio.get_running_loop()
+    stopped = asyncio.Event()
+    timeout_ms = config.request_timeout_ms
     exit_on_unhandled_error(loop)
     loop.add_signal_handler(signal.SIGTERM, stopped.set)
     files = tls_files(config, process.unsealed)

@@ -37,7 +37,8 @@ class DataReplicas:
 
     def __init__(self, data: Path, directory_shard: ReplicaConfig) -> None:
         """`directory_shard` is the configuration of this node's replica of shard 0."""
-        self._data, self._template = data, directory_shard
+        self._data = data
+        self._template = directory_shard
         self._file_id: tuple[int, int] | None = None
         self._wanted: list[Child] = []
         self._retired: list[str] = []
@@ -50,10 +51,12 @@ class DataReplicas:
         except OSError:
             return self._wanted
         if (found.st_ino, found.st_mtime_ns) != self._file_id:
-            layout, node = read_layout(self._data), self._template.node
+            layout = read_layout(self._data)
+            node = self._template.node
             # A node that is catching up may have the map before the membership that added it.
             if node in layout.nodes:
-                self._file_id, self._layout = (found.st_ino, found.st_mtime_ns), layout
+                self._file_id = (found.st_ino, found.st_mtime_ns)
+                self._layout = layout
                 self._create_directories()
                 self._wanted = [self._child(name) for name in layout.replicas_on(node) if self._may_start(name)]
                 self._retired = [name for name in stored_replicas(self._data, node) if layout.is_retired(name)]

@@ -32,7 +32,10 @@ class SelfChecker:
         self, client: ShardRouter, ring: KeyCache, config: Config, derived_from: bytes, conversion_error: str = ""
     ) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
-        self._client, self._ring, self._config, self._derived_from = client, ring, config, derived_from
+        self._client = client
+        self._ring = ring
+        self._config = config
+        self._derived_from = derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
         self._conversion_error = conversion_error
         self._trouble: str | None = None
@@ -47,7 +50,8 @@ class SelfChecker:
 
     async def _report(self) -> None:
         storage_keys = await asyncio.to_thread(describe_keys, self._config, self._conversion_error)
-        client, keys = self._client, (await self._ring.current(local=True)).keys.values()
+        client = self._client
+        keys = (await self._ring.current(local=True)).keys.values()
         derives = bool(self._derived_from)
         seal = self._ring.seal_file
         checks = check_seal_key(seal, keys, client.status(), client.shard_0.self_checks(), derives_certificates=derives)

@@ -131,7 +131,8 @@ def serve(config: Config) -> int:
     except KeyboardInterrupt:
         _log.info("stopped during the conversion, which starts again with the node")
         return 0
-    shard, settings = _shard_config(config, identity, unsealed), config.to_json().decode()
+    shard = _shard_config(config, identity, unsealed)
+    settings = config.to_json().decode()
     gateway = GatewayConfig(os.getpid(), shard.socket, settings, 0, unsealed, derived_from, None, conversion_error)
     return asyncio.run(_supervise(config, shard, gateway))
 

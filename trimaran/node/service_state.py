@@ -22,7 +22,8 @@ class ServiceState:
     """Derives the state from a gateway's reports."""
 
     def __init__(self, router: ShardRouter, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._router, self._monotonic = router, monotonic
+        self._router = router
+        self._monotonic = monotonic
         self._waiting_since_s: float | None = None
         self._is_started = False
 
@@ -42,7 +43,8 @@ class ServiceState:
 
     def _awaits_data(self, status: Status) -> bool:
         """Whether the node lacks data, and starting more nodes is not the way to get it."""
-        router, leader = self._router, status.shards[0].leader
+        router = self._router
+        leader = status.shards[0].leader
         own = router.shard_0.reports().get(status.node)
         if own is not None and own.store_state not in (None, "intact") and not own.is_removed:
             if leader is not None:

@@ -66,9 +66,11 @@ def convert_stores(config: Config, directories: list[Path]) -> str:
 def describe_keys(config: Config, conversion_error: str) -> NodeKeys | None:
     """Read the key file and the stores' key ids. Returns None if the data directory cannot be read."""
     try:
-        configured, file_error = [key.id for key in read_keys(config.storage_key)], ""
+        configured = [key.id for key in read_keys(config.storage_key)]
+        file_error = ""
     except StorageKeyError as error:
-        configured, file_error = [], str(error)
+        configured = []
+        file_error = str(error)
     try:
         stores = {directory.name: read_key_id(store_folder(directory)) for directory in _stores(config)}
         folders = [directory / DAMAGED_FOLDER for directory in _directories(config)]

@@ -20,7 +20,8 @@ from trimaran.tasks.workflows.jobs import parse_id
 
 T = TypeVar("T")
 H = TypeVar("H")
-POLL_MIN_S, POLL_MAX_S = 0.05, 1.0
+POLL_MIN_S = 0.05
+POLL_MAX_S = 1.0
 RESPONSE_S = 2.0
 """The time that a request gets even if the caller's timeout is shorter."""
 
@@ -76,7 +77,8 @@ class OutboxJob(Generic[T, H]):
     """
 
     def __init__(self, ref: PendingRef) -> None:
-        self._ref, self.id = ref, ref.id
+        self._ref = ref
+        self.id = ref.id
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> OutboxJob[T, Job[T]]:
@@ -107,7 +109,8 @@ class AsyncOutboxJob(Generic[T, H]):
     """The asyncio version of `OutboxJob`, returned by `AsyncOutbox.enqueue`."""
 
     def __init__(self, ref: PendingRef) -> None:
-        self._ref, self.id = ref, ref.id
+        self._ref = ref
+        self.id = ref.id
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> AsyncOutboxJob[T, AsyncJob[T]]:

@@ -34,7 +34,8 @@ LOST_CLAIM_PAUSE_S = 10.0
 TURNS_MAX, FAILING_TURNS_MAX = 16, 4
 """Concurrent turns. Failing destinations have their own limit, so that their timeouts do not delay the others."""
 STOP_TIMEOUT_S = 3.0
-MEASURE_INTERVAL_S, MEASUREMENT_VALID_S = 2.0, 30.0
+MEASURE_INTERVAL_S = 2.0
+MEASUREMENT_VALID_S = 30.0
 LOG_INTERVAL_S = LAG_WARNING_S = 60.0
 log = logging.getLogger("trimaran")
 
@@ -93,13 +94,17 @@ class Relay:
         key: str | None = None,
         ca: str | None = None,
     ) -> None:
-        self._database, self._nodes = open_database(database), Nodes(urls, key, ca, RETRY_TIMEOUT_S, JSON)
+        self._database = open_database(database)
+        self._nodes = Nodes(urls, key, ca, RETRY_TIMEOUT_S, JSON)
         self._stopping = asyncio.Event()
         self._destinations: dict[str, _Destination] = {}
         self._turns: dict[str, asyncio.Task[None]] = {}
-        self._slots, self._failing_slots = asyncio.Semaphore(TURNS_MAX), asyncio.Semaphore(FAILING_TURNS_MAX)
-        self._lag, self._measured_s = Lag(0, 0), -math.inf
-        self._database_warning, self._lag_warning = _Warning(), _Warning()
+        self._slots = asyncio.Semaphore(TURNS_MAX)
+        self._failing_slots = asyncio.Semaphore(FAILING_TURNS_MAX)
+        self._lag = Lag(0, 0)
+        self._measured_s = -math.inf
+        self._database_warning = _Warning()
+        self._lag_warning = _Warning()
 
     @property
     def lag(self) -> Lag | None:
@@ -180,11 +185,14 @@ class Relay:
 
     async def _serve(self, destination: _Destination) -> None:
         """Take turns while the destination has a backlog. Other destinations get the slot between them."""
-        sender, has_more, pause_s = destination.sender, True, 0.0
+        sender = destination.sender
+        has_more = True
+        pause_s = 0.0
         try:
             while has_more:
                 async with self._failing_slots if destination.backoff_s else self._slots:
-                    started_s, sent = time.monotonic(), sender.sent
+                    started_s = time.monotonic()
+                    sent = sender.sent
                     has_more = not self._stopping.is_set() and await sender.take_turn()
                 pause_s = 0.0 if sender.sent > sent else _idle_pause_s(started_s)
                 if sender.sent > sent:
@@ -202,7 +210,8 @@ class Relay:
             del self._turns[sender.destination]
 
     async def _measure(self, store: Store) -> None:
-        self._lag, self._measured_s = await store.lag(), time.monotonic()
+        self._lag = await store.lag()
+        self._measured_s = time.monotonic()
         if self._lag.seconds > LAG_WARNING_S or self._lag.parked:
             self._lag_warning.log("outbox: lag=%.0fs parked=%d; see `trimaran outbox status`", *self._lag)
 

@@ -52,8 +52,12 @@ class Sender:
     """Sends the rows of one destination."""
 
     def __init__(self, store: Store, nodes: Nodes, destination: str, stopping: asyncio.Event) -> None:
-        self._store, self._nodes, self.destination, self._stopping = store, nodes, destination, stopping
-        self._has_workflows, self._name = destination.startswith(WORKFLOWS), destination.partition("/")[2]
+        self._store = store
+        self._nodes = nodes
+        self.destination = destination
+        self._stopping = stopping
+        self._has_workflows = destination.startswith(WORKFLOWS)
+        self._name = destination.partition("/")[2]
         self._rows_max = self._rows_limit = 1 if self._has_workflows else BATCH_ROWS_MAX
         """It halves after a rejection and doubles after a success, which isolates an invalid row."""
         self.sent = 0
@@ -82,12 +86,14 @@ class Sender:
         return has_more
 
     async def _send_oldest(self, claim: Claim) -> bool:
-        limit, count = TURN_BATCHES * self._rows_max, 0
+        limit = TURN_BATCHES * self._rows_max
+        count = 0
         listed = await self._store.sendable(self.destination, limit)
         batches = islice(self._batches(listed), TURN_BATCHES)
         rows = await self._read(ids := next(batches, []))
         while ids and not self._stopping.is_set():
-            batch, ids = await self._store.open_batch(claim, ids), next(batches, [])
+            batch = await self._store.open_batch(claim, ids)
+            ids = next(batches, [])
             # The next rows are read and encoded while the cluster stores these.
             is_sent, read = await asyncio.gather(
                 self._settle(claim, batch, rows), self._read(ids), return_exceptions=True
@@ -98,12 +104,14 @@ class Sender:
                 raise read
             if not is_sent:
                 return True
-            rows, count = read, count + len(batch.ids)
+            rows = read
+            count = count + len(batch.ids)
         return count < len(listed) or count == limit
 
     async def _read(self, ids: list[int]) -> _Content:
         rows = await self._store.read(self.destination, ids) if ids else ()
-        ids, digest = [row[0] for row in rows], sha256(msgspec.json.encode([row[2] for row in rows])).hexdigest()
+        ids = [row[0] for row in rows]
+        digest = sha256(msgspec.json.encode([row[2] for row in rows])).hexdigest()
         try:
             if self._has_workflows and rows:
                 ((_, version, _, group, text),) = rows
@@ -119,7 +127,8 @@ class Sender:
         for row_id, size in listed:
             if ids and (len(ids) >= self._rows_max or total + size > BATCH_BYTES_MAX):
                 yield ids
-                ids, total = [], 0
+                ids = []
+                total = 0
             ids.append(row_id)
             total += size
         if ids:

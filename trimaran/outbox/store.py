@@ -98,8 +98,10 @@ class Store:
     """Runs statements one at a time, in a thread. All methods can raise `DatabaseError`."""
 
     def __init__(self, database: Database) -> None:
-        self._database, self._sql = database, _DIALECTS[database.dialect]
-        self._threads, self._lock = Threads(), asyncio.Lock()
+        self._database = database
+        self._sql = _DIALECTS[database.dialect]
+        self._threads = Threads()
+        self._lock = asyncio.Lock()
 
     async def close(self) -> None:
         """Close the connection, unless a cancelled statement still uses it."""
@@ -140,7 +142,8 @@ class Store:
 
     async def claim(self, destination: str) -> tuple[Claim, Batch | None] | None:
         """Claim a destination, and also return the batch that was left open. None means that another relay has it."""
-        claim, claimed_at = Claim(destination, uuid4().hex), f"{CLAIMS}.claimed_at"
+        claim = Claim(destination, uuid4().hex)
+        claimed_at = f"{CLAIMS}.claimed_at"
         found = await self._run(
             f"""
             INSERT INTO {CLAIMS} (destination, token, claimed_at) VALUES (:destination, :token, {self._sql.now})

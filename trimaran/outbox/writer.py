@@ -37,13 +37,15 @@ class _Encoder:
 
     async def _job_rows(self, work: BoundTask[Any] | Workflow) -> tuple[list[Row], PendingRef]:
         if isinstance(work, Workflow):
-            app, plan = cast(App, work._app), await work.encode()
+            app = cast(App, work._app)
+            plan = await work.encode()
             settings = {name: _queue_settings(app, name) for name in sorted(plan.queues)}
             rows = [to_workflow_row(str(uuid4()), plan.queue, plan.id, part, settings) for part in plan.parts()]
             return rows, PendingRef(app, None, plan.handle_id, plan.queue, plan.id)
         if not isinstance(work, BoundTask):
             raise TypeError(f"enqueue a call such as task.bind(7), a chain or a group, not {work!r:.100}")
-        app, uuid = cast(App, work.task.app), str(uuid4())
+        app = cast(App, work.task.app)
+        uuid = str(uuid4())
         queue, body, options = await encode_call(app, work, work.copy_arguments())
         key = None if options.keys() & {"key", "dedup_id"} or options.get("unique") else uuid
         message = options | {"body": write_body(body)} | ({"key": key} if key else {})

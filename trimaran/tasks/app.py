@@ -95,8 +95,10 @@ class App(Aliased):
         self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000
         if self.enqueue_timeout_s is not None and self.enqueue_timeout_s <= 0:
             raise ValueError(f"enqueue_timeout must be positive, not {enqueue_timeout!r}")
-        self.queue, self.queues = queue, dict(queues or {})
-        self.unique_per_task, self._strict_names = unique_per_task, strict_names
+        self.queue = queue
+        self.queues = dict(queues or {})
+        self.unique_per_task = unique_per_task
+        self._strict_names = strict_names
         self.outbox = outbox
         self._origins: dict[str, Origin] = {}
         self.middleware = [*tracing.middleware(), *middleware]
@@ -109,7 +111,8 @@ class App(Aliased):
         """Internal: the start hooks without which a worker must not take jobs."""
         self.stop_hooks: list[WorkerHook] = []
         self.failure_hooks: list[FailureHook] = []
-        self._key, self._ca = key, ca
+        self._key = key
+        self._ca = ca
         self.connect(urls)
 
     def connect(self, urls: str | None) -> None:
@@ -226,7 +229,8 @@ class App(Aliased):
         return decorate if function is None else decorate(function)
 
     def _register(self, task: Task[Any, Any, Any], times: dict[str, Any] | None) -> None:
-        known, origin = self.tasks.get(task.name), current_origin()
+        known = self.tasks.get(task.name)
+        origin = current_origin()
         is_repeat = known is not None and not origin.is_rerun_of(self._origins.get(task.name, origin))
         is_other = known is not None and not has_same_global_name(known.function, task.function)
         if is_other or (is_repeat and self._strict_names):
@@ -245,7 +249,8 @@ class App(Aliased):
                 "to one of them. App(strict_names=True) makes this an error",
                 task.name,
             )
-        self.tasks[task.name], self._origins[task.name] = task, origin
+        self.tasks[task.name] = task
+        self._origins[task.name] = origin
         self.schedules[:] = [each for each in self.schedules if each.task is not known]
         if times is not None:
             self.schedules.append(TaskSchedule(task, times))

@@ -21,7 +21,8 @@ def watch_queues(queues: Iterable[str]) -> None:
 
 def check_wait(queues: Iterable[str], timeout: Duration | None) -> None:
     """Warn, once for each queue, if the caller is a task that is about to wait for a queue of its own worker."""
-    running, unreported = CURRENT.get(None), _UNREPORTED.get(None)
+    running = CURRENT.get(None)
+    unreported = _UNREPORTED.get(None)
     if running is None or not unreported or (timeout is not None and milliseconds(timeout) == 0):
         return
     for queue in unreported.intersection(queues):

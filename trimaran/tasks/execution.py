@@ -67,7 +67,9 @@ class Execution:
     """
 
     def __init__(self, app: App, message: AsyncMessage[str], runner: Runner) -> None:
-        self._app, self.message, self._runner = app, message, runner
+        self._app = app
+        self.message = message
+        self._runner = runner
         self.name = ""
         self.call: Call | None = None
         self.outcome: Outcome = "interrupted"
@@ -79,7 +81,8 @@ class Execution:
         """The argument for the `on_failure` hooks if the job was dead-lettered, and otherwise None."""
         if self.outcome != "failed" or self.error is None:
             return None
-        message, arguments = self.message, self.call.arguments if self.call else {}
+        message = self.message
+        arguments = self.call.arguments if self.call else {}
         return Failure(self.name, message.id, message.queue.name, message.attempt, arguments, self.error)
 
     async def run(self, failure: Exception | None = None) -> None:
@@ -164,13 +167,15 @@ class Execution:
 
     async def _settle_failure(self, error: Exception) -> None:
         """Retry or dead-letter the job, as the task's policy says."""
-        message, policy = self.message, self._running.retry if self._running else RetryPolicy()
+        message = self.message
+        policy = self._running.retry if self._running else RetryPolicy()
         if isinstance(error, RetryLater):  # The message's block releases it.
             self.outcome = "postponed"
             return
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
             return
-        reason, known = str(error) if isinstance(error, DeadLetter) else describe_error(error), self._app.attempt_limits
+        reason = str(error) if isinstance(error, DeadLetter) else describe_error(error)
+        known = self._app.attempt_limits
         if not isinstance(error, DeadLetter):
             with suppress(TrimaranError):
                 known[message.queue.name] = await read_limits(message.queue)

@@ -33,7 +33,10 @@ class JobRef(Generic[T]):
     """Identifies a job, and makes the requests for both `Job` and `AsyncJob`."""
 
     def __init__(self, app: Clients, signature: Signature, queue: str, message_id: int) -> None:
-        self.app, self.signature, self.queue, self.id = app, signature, queue, message_id
+        self.app = app
+        self.signature = signature
+        self.queue = queue
+        self.id = message_id
 
     def queue_for(self, client: AsyncClient) -> AsyncQueue[Any]:
         """Return the job's queue on the given client."""
@@ -78,7 +81,9 @@ class Job(Aliased, Generic[T]):
     """
 
     def __init__(self, ref: JobRef[T]) -> None:
-        self._ref, self.id, self.queue = ref, ref.id, ref.queue
+        self._ref = ref
+        self.id = ref.id
+        self.queue = ref.queue
 
     @property
     def _client(self) -> AsyncClient:
@@ -137,7 +142,9 @@ class AsyncJob(Aliased, Generic[T]):
     """The asyncio version of `Job`, returned by `Task.aenqueue`."""
 
     def __init__(self, ref: JobRef[T]) -> None:
-        self._ref, self.id, self.queue = ref, ref.id, ref.queue
+        self._ref = ref
+        self.id = ref.id
+        self.queue = ref.queue
 
     async def _client(self) -> AsyncClient:
         return await self._ref.app.async_client()

@@ -60,7 +60,8 @@ class RetryPolicy:
             raise ValueError(f"attempts must be from 1 (no retries) to {ATTEMPTS_MAX}, not {attempts!r}")
         if backoff is not None and not callable(backoff):
             _delay_s(backoff)
-        self.attempts, self.backoff = attempts, backoff
+        self.attempts = attempts
+        self.backoff = backoff
         self._is_retried = _predicate(retry_on)
 
     def is_final(self, error: Exception, attempt: int, limits: AttemptLimits) -> bool:
@@ -100,7 +101,8 @@ async def allow_attempts(queue: BaseQueue[Any], attempts: int) -> AttemptLimits:
     """Raise the queue's `attempts_max` to `attempts` if it is lower, and return the queue's limits."""
     while True:
         settings = await _settings(queue)
-        limits, tags = AttemptLimits.of(settings), settings.get("tags", {})
+        limits = AttemptLimits.of(settings)
+        tags = settings.get("tags", {})
         if not 0 < limits.highest < attempts:
             return limits
         change = {

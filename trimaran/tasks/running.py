@@ -32,10 +32,15 @@ class RunningTask(Aliased):
     def __init__(
         self, message: AsyncMessage[str], retry: RetryPolicy | None = None, limits: AttemptLimits | None = None
     ) -> None:
-        self.retry, self._limits = retry or RetryPolicy(), limits or AttemptLimits()
-        self._message, self._loop = message, asyncio.get_running_loop()
-        self.id, self.attempt, self.key = message.id, message.attempt, message.key
-        self.queue, self.sent_at = message.queue.name, message.sent_at
+        self.retry = retry or RetryPolicy()
+        self._limits = limits or AttemptLimits()
+        self._message = message
+        self._loop = asyncio.get_running_loop()
+        self.id = message.id
+        self.attempt = message.attempt
+        self.key = message.key
+        self.queue = message.queue.name
+        self.sent_at = message.sent_at
         self._note: str | None = None
         self._reporter: asyncio.Task[None] | None = None
 

@@ -60,7 +60,8 @@ async def send_call(
     queue = client.queue(options.get("queue", task.queue), str)
 
     async def send() -> int:
-        body, idempotency_key = task.signature.body(call.arguments), options.get("idempotency_key")
+        body = task.signature.body(call.arguments)
+        idempotency_key = options.get("idempotency_key")
         message_options = _message_options(app, options, call)
         try:
             return await queue.send(body, idempotency_key=idempotency_key, **message_options)
@@ -76,7 +77,8 @@ async def send_call(
 
 async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str, Any]) -> EncodedCall:
     """Pass a call through the middleware, and return it encoded instead of sending it."""
-    task, options = bound.task, bound.options
+    task = bound.task
+    options = bound.options
     if task.app is not cast(Any, app):
         raise ValueError(f"task {task.name} belongs to another App")
     if unknown := options.keys() - Options.__annotations__.keys() - {"queue"}:
@@ -101,7 +103,8 @@ async def send_batch(
     """Enqueue calls atomically. Returns the queue name and the message id of each."""
     if len(calls) > BATCH_CALLS_MAX:
         raise ValueError(f"a batch has at most {BATCH_CALLS_MAX} calls, not {len(calls)}: split it")
-    messages, trace = [], {}
+    messages = []
+    trace = {}
     for bound in calls:
         if not isinstance(bound, BoundTask):
             raise TypeError(f"a batch consists of calls such as task.bind(7), not {bound!r:.100}")

@@ -73,7 +73,8 @@ class Signature:
     """Encodes and decodes the arguments and the result of one task function."""
 
     def __init__(self, function: Callable[..., Any], name: str) -> None:
-        self._function, self.name = function, name
+        self._function = function
+        self.name = name
         self._signature = _signature(function)
         self._wrapper: inspect.Signature | None = None
         """The signature of the outermost decorator, if it differs from the function's."""
@@ -116,7 +117,8 @@ class Signature:
         texts: dict[str, msgspec.Raw] = {}
         body = CallBody(self.name, texts)
         if isinstance(arguments, Arguments):
-            body.keywords, body.is_bound = list(arguments.keywords), arguments.is_bound
+            body.keywords = list(arguments.keywords)
+            body.is_bound = arguments.is_bound
         for name, value in arguments.items():
             try:
                 text, shape = self._codec(name, body.is_bound).encode(self._unpacked(name, value, body.is_bound))
@@ -135,7 +137,8 @@ class Signature:
         """Decode the arguments. Raises `ValueError` if one is unknown or has the wrong type."""
         decoded = Arguments()
         if body.keywords or not body.is_bound:
-            decoded.keywords, decoded.is_bound = tuple(body.keywords), body.is_bound
+            decoded.keywords = tuple(body.keywords)
+            decoded.is_bound = body.is_bound
         for name, text in (body.arguments or {}).items():
             try:
                 decoded[name] = self._codec(name, body.is_bound).decode(text, body.shapes.get(name))
@@ -156,7 +159,8 @@ class Signature:
         bound = inspect.BoundArguments(self._signature, arguments)
         if not keywords:
             return self._function(*bound.args, **bound.kwargs)
-        args, kwargs = list(bound.args), bound.kwargs
+        args = list(bound.args)
+        kwargs = bound.kwargs
         for parameter in reversed(list(self._signature.parameters.values())[: len(args)]):
             if parameter.name not in keywords or parameter.kind is not parameter.POSITIONAL_OR_KEYWORD:
                 break

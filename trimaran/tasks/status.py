@@ -58,7 +58,8 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
     """
     query = urlencode({"key" if isinstance(job, str) else "message_id": job, "wait_ms": round(1000 * wait_s)})
     found = (await client.nodes.request("GET", f"/v1/queues/{quote(queue, safe='')}/await?{query}")).document
-    job_id, note = found["message_id"], found.get("note")
+    job_id = found["message_id"]
+    note = found.get("note")
     if found["state"] != "gone":
         return JobState(_STATES[found["state"]], queue, job_id, note, found.get("reason", ""))
     fate = found["fate"]

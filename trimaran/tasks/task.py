@@ -65,7 +65,10 @@ class Task(Aliased, Generic[P, R, T]):
 
     def __init__(self, app: TaskSender, function: Callable[P, R], name: str, queue: str) -> None:
         update_wrapper(self, function)  # First, because it copies the function's attributes over this object's.
-        self.app, self.function, self.name, self.queue = app, function, name, queue
+        self.app = app
+        self.function = function
+        self.name = name
+        self.queue = queue
         self.signature = Signature(function, name)
         self.timeout_s: float | None = None
         self.retry = RetryPolicy()
@@ -123,7 +126,8 @@ class TaskWithOptions(Generic[P, T]):
     """A task with options for enqueuing, returned by `Task.using`."""
 
     def __init__(self, task: Task[P, Any, T], options: TaskOptions) -> None:
-        self._task, self._options = task, options
+        self._task = task
+        self._options = options
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
         """Enqueue a call with these options. See `Task.enqueue`."""
@@ -134,7 +138,8 @@ class TaskWithOptions(Generic[P, T]):
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
         """The asyncio version of `enqueue`."""
-        arguments, app = self._task.signature.bind(args, kwargs), self._task.app
+        arguments = self._task.signature.bind(args, kwargs)
+        app = self._task.app
         queue, job_id = await app.send(await app.async_client(), self._task, arguments, self._options)
         return self._task.ajob(job_id, queue=queue)
 
@@ -152,7 +157,9 @@ class BoundTask(Generic[T]):
     """A call of a task that has not been enqueued, returned by `Task.bind`. It can be used any number of times."""
 
     def __init__(self, task: Task[Any, Any, T], arguments: dict[str, Any], options: TaskOptions) -> None:
-        self.task, self._arguments, self.options = task, arguments, options
+        self.task = task
+        self._arguments = arguments
+        self.options = options
 
     def copy_arguments(self) -> dict[str, Any]:
         """Internal: return the arguments in a dictionary that middleware may change."""

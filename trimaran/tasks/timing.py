@@ -11,7 +11,8 @@ from typing import Any
 from trimaran.client.options import Duration, milliseconds
 
 ALIASES = ("@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly")
-EVERY_MS_MIN, EVERY_MS_MAX = 1000, 366 * 24 * 3600 * 1000
+EVERY_MS_MIN = 1000
+EVERY_MS_MAX = 366 * 24 * 3600 * 1000
 _RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/[1-9]\d?)?", re.ASCII)
 
 

@@ -19,7 +19,8 @@ def middleware() -> list[Middleware]:
         """Record a span by OpenTelemetry's messaging conventions. The producer's span is the consumer's parent."""
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):  # Tracing is not configured.
             return await call_next()
-        tracer, name = trace.get_tracer("trimaran"), call.task.queue
+        tracer = trace.get_tracer("trimaran")
+        name = call.task.queue
         attributes: dict[str, str] = {"messaging.system": "trimaran", "messaging.destination.name": call.task.queue}
         operation = "send" if call.message is None else "process"
         attributes |= {"messaging.operation.type": operation, "messaging.operation.name": operation}

@@ -73,8 +73,11 @@ class Worker(Aliased):
         grace: Duration = GRACE_S,
         lease: Duration = LEASE_S,
     ) -> None:
-        self.app, self.concurrency, self._grace_s = app, concurrency, milliseconds(grace) / 1000
-        self._lease, self._name = lease, ""
+        self.app = app
+        self.concurrency = concurrency
+        self._grace_s = milliseconds(grace) / 1000
+        self._lease = lease
+        self._name = ""
         self._busy = self._started = 0
         self._extra_slots: set[AsyncMessage[str]] = set()
         """The waiting steps for which the worker has added a slot."""
@@ -87,7 +90,8 @@ class Worker(Aliased):
         self._running: set[asyncio.Task[None]] = set()
         self._stop = asyncio.Event()
         """Set when the worker takes no more tasks."""
-        self._grace_started, self._force_stop = asyncio.Event(), asyncio.Event()
+        self._grace_started = asyncio.Event()
+        self._force_stop = asyncio.Event()
         self._has_called_start_hooks = False
         self.was_interrupted = False
         """Whether shutdown cancelled tasks that were still running."""
@@ -125,7 +129,8 @@ class Worker(Aliased):
         async with self.app.create_client() as client:
             can_stop = self._runner.cancellable.__contains__
             self._prefetcher = Prefetcher(self._on_fetched, self._lease, name=self._name, can_stop=can_stop)
-            startup, stop = asyncio.create_task(self._start(client)), asyncio.create_task(self._stop.wait())
+            startup = asyncio.create_task(self._start(client))
+            stop = asyncio.create_task(self._stop.wait())
             try:
                 await asyncio.wait({startup, stop}, return_when=asyncio.FIRST_COMPLETED)
                 if startup.done():
@@ -212,7 +217,8 @@ class Worker(Aliased):
 
     def _dispatch(self) -> None:
         """Start prefetched tasks in the free slots."""
-        fetched, slots = self._prefetcher.fetched, self.concurrency + len(self._extra_slots)
+        fetched = self._prefetcher.fetched
+        slots = self.concurrency + len(self._extra_slots)
         while fetched and self._busy < slots and self._started < self._tasks_max and not self._stop.is_set():
             message = fetched.pop(next(iter(fetched)))
             if not message.is_lost:

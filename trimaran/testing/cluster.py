@@ -95,12 +95,15 @@ class InMemoryCluster:
     """
 
     def __init__(self, app: App | None = None, *, worker: bool = True) -> None:
-        self._app, self._keeps_worker = app, worker
+        self._app = app
+        self._keeps_worker = worker
 
     async def __aenter__(self) -> AsyncTestClient:
         url = await self._start(in_thread=False)
         client = self._async = AsyncTestClient(url)
-        client.node, client._harness, client.url = self._harness.node, self._harness, url
+        client.node = self._harness.node
+        client._harness = self._harness
+        client.url = url
         return client
 
     async def __aexit__(
@@ -118,7 +121,9 @@ class InMemoryCluster:
     def __enter__(self) -> TestClient:
         url = in_background(self._start(in_thread=True))
         client = self._blocking = TestClient(url)
-        client.node, client._harness, client.url = self._harness.node, self._harness, url
+        client.node = self._harness.node
+        client._harness = self._harness
+        client.url = url
         return client
 
     def __exit__(

@@ -37,7 +37,8 @@ class InMemoryTasks:
         self._clients: dict[DjangoApp, TestClient] = {}
         self._enqueued: list[Any] = []
         self._work: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
-        self._stack, self._lock = ExitStack(), RLock()
+        self._stack = ExitStack()
+        self._lock = RLock()
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -134,7 +135,9 @@ class _TestDatabase:
     """A `Database` that uses the test's connection, and so sees the rows of its transaction."""
 
     def __init__(self, outbox: DjangoDatabase, in_test_thread: Callable[[Callable[[], Any]], Any]) -> None:
-        self.dialect, self._alias, self._in_test_thread = outbox.dialect, outbox.alias, in_test_thread
+        self.dialect = outbox.dialect
+        self._alias = outbox.alias
+        self._in_test_thread = in_test_thread
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Any:
         return self._in_test_thread(lambda: execute(connections[self._alias], sql, parameters))

@@ -75,7 +75,8 @@ class JobLog:
         arguments: dict[str, Any]
         if self._app is not None and body.task in self._app.tasks:
             given, step = read_call(self._app, self._app.tasks[body.task], body)
-            arguments, inputs = dict(given), step.inputs if isinstance(step, plan.StepInfo) else []
+            arguments = dict(given)
+            inputs = step.inputs if isinstance(step, plan.StepInfo) else []
             if "arguments" in message:  # The cluster may no longer have the input of a step that has started.
                 arguments |= {name: value for name, value in message["arguments"].items() if name in inputs}
             elif inputs:

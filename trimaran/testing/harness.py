@@ -55,13 +55,17 @@ class Harness:
     """A test node, with an optional application and its worker."""
 
     def __init__(self, app: App | None, *, keeps_worker: bool, in_thread: bool) -> None:
-        self._app, self._keeps_worker, self._in_thread = app, keeps_worker, in_thread
+        self._app = app
+        self._keeps_worker = keeps_worker
+        self._in_thread = in_thread
         self._running: _RunningWorker | None = None
-        self.node, self.log = Node(), JobLog(app)
+        self.node = Node()
+        self.log = JobLog(app)
 
     async def start(self) -> str:
         """Start the node, create the application's queues and schedules, and start its worker. Returns the URL."""
-        url, app = await self.node.start(), self._app
+        url = await self.node.start()
+        app = self._app
         if app is None:
             return url
         self._previous_urls = app.urls
@@ -104,7 +108,9 @@ class Harness:
                 "there are no tasks to run: use InMemoryCluster(app), or define the fixture trimaran_app"
             )
         running = self._running = self._running or _RunningWorker(self._app, in_thread=self._in_thread)
-        shard, queues, timeout_s = self.node.shard, self._app.queue_names, milliseconds(timeout) / 1000
+        shard = self.node.shard
+        queues = self._app.queue_names
+        timeout_s = milliseconds(timeout) / 1000
         try:
             async with asyncio.timeout(timeout_s):
                 while not running.done.done():

@@ -63,7 +63,9 @@ class _Shard(ShardClient):
         self._clock_offset_s = 0.0
         # The replica must not see a test fake the date: its calendar would follow that.
         epoch_s = time.time() - self._now_s()
-        self._audit, self._key_usage, self._store = AuditLog(None), KeyUsage(None), MemoryStore()
+        self._audit = AuditLog(None)
+        self._key_usage = KeyUsage(None)
+        self._store = MemoryStore()
         host = ReplicaHost(
             post=lambda node, message: None,
             answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
@@ -114,7 +116,8 @@ class _Shard(ShardClient):
         return all(state_of(segment) in ("delayed", "dead") for *_, segment in self._segments(queues))
 
     def _fits_blocked_step(self, name: str) -> bool:
-        store, queue = self._store, find_queue(self._store, name)
+        store = self._store
+        queue = find_queue(self._store, name)
         if queue is None or (found := store.first(blocked_prefix(name))) is None:
             return False
         workflow = read_workflow(store, read_u32(found[0][-8:-4]))
@@ -186,9 +189,12 @@ class _Shard(ShardClient):
 
     def _tick(self) -> None:
         self._replica.tick()
-        own, members = self.links.own, self._replica.members()
-        own.report, own.heard_s = msgspec.structs.replace(self._replica.report(), members=members), time.monotonic()
-        self.links.members, self.links.cluster = members, own.report.cluster
+        own = self.links.own
+        members = self._replica.members()
+        own.report = msgspec.structs.replace(self._replica.report(), members=members)
+        own.heard_s = time.monotonic()
+        self.links.members = members
+        self.links.cluster = own.report.cluster
         self._wake_in(self._replica.next_wakeup() - self._now_s())
 
     def _wake_in(self, delay_s: float) -> None:

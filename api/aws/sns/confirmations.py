@@ -64,11 +64,14 @@ def token_for(endpoint: Endpoint, subscription: str, expires_ms: int) -> str:
 
 async def confirm(context: GatewayContext, request: shapes.ConfirmSubscription) -> shapes.SubscriptionArn:
     """Confirm a subscription. The token is the only credential for this. Raises `AwsError` and `ClusterError`."""
-    topic, parts = topic_of_arn(request.topic_arn), _TOKEN.fullmatch(request.token)
+    topic = topic_of_arn(request.topic_arn)
+    parts = _TOKEN.fullmatch(request.token)
     if parts is None:
         raise invalid("Token") if is_token(request.token) else sns("InvalidParameterException", "Invalid token")
-    name, expires_ms = str(uuid.UUID(parts[1])), int(parts[2], 16)
-    queue, router = subscription_queue(topic, name), context.router
+    name = str(uuid.UUID(parts[1]))
+    expires_ms = int(parts[2], 16)
+    queue = subscription_queue(topic, name)
+    router = context.router
     for _ in range(CHANGE_ATTEMPTS):
         found = (await router.submit(GetPushTarget(queue), timeout_ms=context.timeout_ms)).outcome
         if isinstance(found, Refused) or (endpoint := open_endpoint(context.seal_file, found.target)) is None:

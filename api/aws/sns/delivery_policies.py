@@ -88,7 +88,8 @@ def effective_policy(own_text: str, topic_text: str = "") -> EffectivePolicy:
     """
     if len(own_text) > POLICY_CHARACTERS_MAX or not own_text.isascii():
         raise ValueError(f"it must have at most {POLICY_CHARACTERS_MAX} ASCII characters")
-    own, defaults = msgspec.json.decode(own_text or "{}", type=_SubscriptionPolicy), _Defaults()
+    own = msgspec.json.decode(own_text or "{}", type=_SubscriptionPolicy)
+    defaults = _Defaults()
     with suppress(ValueError, RecursionError):
         defaults = msgspec.json.decode(topic_text or "{}", type=_TopicPolicy).http
     if defaults.disable_subscription_overrides:

@@ -50,7 +50,8 @@ def _operand_message(policy: str, error: FilterError) -> str:
     is_in_list = False
     for token in error.position.split("/")[1:]:
         if type(found) is list:
-            found, is_in_list = found[int(token)], True
+            found = found[int(token)]
+            is_in_list = True
         elif type(found) is Members:
             found = next((value for key, value in found if pointer_token(key) == token), None)
             if is_in_list and token in ("cidr", "numeric"):

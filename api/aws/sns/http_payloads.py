@@ -37,7 +37,8 @@ class SnsPayloads:
 
 def _payload(signer: Signer, public_url: str, queue: str, endpoint: Endpoint, message: Message) -> Payload:
     assert endpoint.sns is not None
-    (_, name), arn = topic_and_subscription(queue), endpoint.sns.topic_arn
+    (_, name) = topic_and_subscription(queue)
+    arn = endpoint.sns.topic_arn
     headers = {
         "x-amz-sns-message-type": "Notification",
         "x-amz-sns-message-id": message.uuid,

@@ -73,7 +73,8 @@ async def change(call: Call, queue: str, attributes: dict[str, str], new: Endpoi
 
 
 async def _operation(call: Call, queue: str, attributes: dict[str, str], new: Endpoint | None) -> PutHttpSubscription:
-    (topic, name), seal_file = topic_and_subscription(queue), call.context.seal_file
+    (topic, name) = topic_and_subscription(queue)
+    seal_file = call.context.seal_file
     target = await _find_target(call, queue)
     endpoint = (open_endpoint(seal_file, target) if target else None) or new
     if endpoint is None or endpoint.sns is None:
@@ -123,7 +124,8 @@ async def describe(call: Call, queue: str) -> dict[str, str]:
     """Return the attributes in which a subscription differs from that of a queue. Raises `AwsError`."""
     if (target := await _find_target(call, queue)) is None:
         raise no_subscription()
-    endpoint, url = open_endpoint(call.context.seal_file, target), visible_url(call, target)
+    endpoint = open_endpoint(call.context.seal_file, target)
+    url = visible_url(call, target)
     own_policy = endpoint.sns.delivery_policy if endpoint and endpoint.sns else ""
     topic = await find_topic(call, topic_and_subscription(queue)[0])
     return {

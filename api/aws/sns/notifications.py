@@ -60,7 +60,8 @@ async def complete(call: Call, notifications: list[Notification]) -> list[Stored
 
 
 def _complete(notification: Notification, subscription: str, signing: Signing) -> StoredMessage:
-    message, version = notification.message, notification.signature_version
+    message = notification.message
+    version = notification.signature_version
     document = msgspec.json.decode(message.body, type=dict[str, Any])
     body = encode_notification(document, version, subscription, signing)
     return StoredMessage(memoryview(body + message.properties), len(body))

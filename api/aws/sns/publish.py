@@ -89,7 +89,8 @@ async def _publish_all(
     numbering = await call.context.message_ids() if is_fifo(topic) else None
     version = signature_version(info.labels) if call.context.level >= SNS_LEVEL else 0
     ids = dict(zip(messages, _message_ids(call, topic, messages), strict=True))
-    pending, arn = list(messages), location.topic_arn(topic)
+    pending = list(messages)
+    arn = location.topic_arn(topic)
     while pending:
         operation, block = _operation(topic, arn, {ids[each]: messages[each] for each in pending}, call.trace, version)
         message_ids = [ids[each] for each in pending]

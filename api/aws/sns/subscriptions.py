@@ -111,7 +111,8 @@ async def set_subscription_attributes(call: Call, request: shapes.SetSubscriptio
     """Set one attribute of a subscription, and keep the others."""
     topic, name = subscription_of_arn(request.subscription_arn)
     found = await find_subscription(call, topic, name)
-    scope, policy = SCOPE_NAMES[found.filter_on], found.filter
+    scope = SCOPE_NAMES[found.filter_on]
+    policy = found.filter
     check = partial(check_subscription_attribute, topic=topic, queue=found.queue)
     text = check(request.attribute_name, request.attribute_value, scope=scope)
     if request.attribute_name == "FilterPolicyScope" and policy:
@@ -139,10 +140,12 @@ async def set_subscription_attributes(call: Call, request: shapes.SetSubscriptio
 
 async def list_subscriptions_by_topic(call: Call, request: shapes.ListSubscriptionsByTopic) -> shapes.Subscriptions:
     """Return a page of a topic's subscriptions, sorted by name."""
-    topic, (after,) = topic_of_arn(request.topic_arn), read_token(request.next_token, 1)
+    topic = topic_of_arn(request.topic_arn)
+    (after,) = read_token(request.next_token, 1)
     found = await _list(call, topic, after, PAGE + 1)
     more = len(found) > PAGE
-    page, location = found[:PAGE], call.location.at(request.topic_arn)
+    page = found[:PAGE]
+    location = call.location.at(request.topic_arn)
     return shapes.Subscriptions(
         subscriptions=await _listed(call, page, location), next_token=token(page[-1].name) if more else None
     )
@@ -200,19 +203,15 @@ async def _listed(call: Call, found: list[SubscriptionInfo], location: Location)
     targets = {each.queue: each for topic in topics for each in await http_subscriptions.targets_of(call, topic)}
     listed = []
     for each in found:
-        arn, protocol, endpoint = (
-            location.subscription_arn(each.topic, each.name),
-            "sqs",
-            location.queue_arn(each.queue),
-        )
+        arn = location.subscription_arn(each.topic, each.name)
+        protocol = "sqs"
+        endpoint = location.queue_arn(each.queue)
         if is_subscription_queue(each.queue):
             if (target := targets.get(each.queue)) is None:  # it has just been deleted
                 continue
             endpoint = http_subscriptions.visible_url(call, target)
-            arn, protocol = (
-                "PendingConfirmation" if target.is_pending else arn,
-                http_subscriptions.protocol_of(endpoint),
-            )
+            arn = "PendingConfirmation" if target.is_pending else arn
+            protocol = http_subscriptions.protocol_of(endpoint)
         listed.append(
             shapes.Subscription(
                 subscription_arn=arn,

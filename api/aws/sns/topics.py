@@ -78,7 +78,8 @@ async def get_topic_attributes(call: Call, request: shapes.GetTopicAttributes) -
 
 async def set_topic_attributes(call: Call, request: shapes.SetTopicAttributes) -> None:
     """Change one attribute of a topic."""
-    topic, name = topic_of_arn(request.topic_arn), request.attribute_name
+    topic = topic_of_arn(request.topic_arn)
+    name = request.attribute_name
     if name == "FifoTopic":
         raise invalid("AttributeName")
     label = {name: check_topic_attribute(name, request.attribute_value, fifo=is_fifo(topic))}

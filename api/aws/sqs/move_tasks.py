@@ -49,7 +49,8 @@ class _Handle(msgspec.Struct, rename="camel"):
 
 async def start_message_move_task(call: Call, request: shapes.StartMessageMoveTask) -> shapes.TaskStarted:
     """Start moving dead letters to their source queues, or to a given destination."""
-    source, to = _parse_queue_arn(request.source_arn, "SourceArn"), ""
+    source = _parse_queue_arn(request.source_arn, "SourceArn")
+    to = ""
     rate_limit = request.max_number_of_messages_per_second
     reason = f"Value must be between 1 and {RATE_MAX}, if provided."
     check_range(rate_limit, "MaxNumberOfMessagesPerSecond", 1, RATE_MAX, reason)

@@ -48,7 +48,8 @@ READ_ONLY = {
 KNOWN = {*INTEGERS, *FLAGS, *CHOICES, *READ_ONLY, "KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy"}
 
 TAGS_MAX = 50
-TAG_KEY_MAX, TAG_VALUE_MAX = 128, 256
+TAG_KEY_MAX = 128
+TAG_VALUE_MAX = 256
 SOURCE_QUEUES_MAX = 10
 """Maximum number of queues in a `RedriveAllowPolicy`."""
 MAX_RECEIVES = (1, 1000)
@@ -194,7 +195,8 @@ def _redrive_policy(text: str) -> str:
         raise _invalid_redrive(text, "Redrive policy does not contain mandatory attribute: deadLetterTargetArn.")
     if policy.max_receive_count is None:
         raise _invalid_redrive(text, "Redrive policy does not contain mandatory attribute: maxReceiveCount.")
-    count, (lowest, highest) = str(policy.max_receive_count), MAX_RECEIVES
+    count = str(policy.max_receive_count)
+    (lowest, highest) = MAX_RECEIVES
     if not _INTEGER.fullmatch(count) or not lowest <= int(count) <= highest:
         raise _invalid_redrive(
             text, f"Invalid value for maxReceiveCount: {count[:20]}, valid values are from 1 to 1000 both inclusive."
@@ -291,7 +293,8 @@ def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, s
             case "DeduplicationScope":
                 changes["dedup_scope"] = "group" if text == "messageGroup" else "queue"
             case "RedrivePolicy":
-                target, count = dead_letter_target(text), _read(text, RedrivePolicy).max_receive_count if text else 0
+                target = dead_letter_target(text)
+                count = _read(text, RedrivePolicy).max_receive_count if text else 0
                 is_own = target == queue
                 changes |= {"dead_letter_queue": None, "attempts_max": 0} if is_own else {}
                 changes |= {} if is_own else {"dead_letter_queue": target, "attempts_max": count}
@@ -319,7 +322,8 @@ def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, s
 
 def _check_encryption(checked: Mapping[str, str], stored: dict[str, str]) -> None:
     """Disable the other kind of encryption when one is enabled. Raises `AwsError` if a request enables both."""
-    by_kms, by_sqs = bool(checked.get("KmsMasterKeyId")), checked.get("SqsManagedSseEnabled") == "true"
+    by_kms = bool(checked.get("KmsMasterKeyId"))
+    by_sqs = checked.get("SqsManagedSseEnabled") == "true"
     if by_kms and by_sqs:
         raise sqs(
             "InvalidAttributeName",

@@ -51,7 +51,8 @@ _PREFIX = re.compile(r"[A-Za-z0-9_.-]*", re.ASCII)
 
 async def create_queue(call: Call, request: shapes.CreateQueue) -> shapes.QueueUrl:
     """Create a queue, or return the existing one if it has the given attributes."""
-    given, name = request.attributes or {}, request.queue_name
+    given = request.attributes or {}
+    name = request.queue_name
     fifo = given.get("FifoQueue", "").lower() == "true"
     check_name(name, fifo=fifo)
     checked = check_attributes(given, fifo=fifo)
@@ -97,7 +98,8 @@ async def _check_target(call: Call, attributes: Mapping[str, str]) -> None:
 
 async def set_queue_attributes(call: Call, request: shapes.SetQueueAttributes) -> None:
     """Set the given attributes of a queue, and keep the others."""
-    name, attributes = queue_of_url(request.queue_url), request.attributes
+    name = queue_of_url(request.queue_url)
+    attributes = request.attributes
     if not attributes:
         raise missing("Attribute.Name")
 
@@ -125,7 +127,8 @@ async def _update_settings(call: Call, name: str, update: Callable[[QueueSetting
 
 async def tag_queue(call: Call, request: shapes.TagQueue) -> None:
     """Add tags to a queue, replacing those with the same keys."""
-    name, tags = queue_of_url(request.queue_url), request.tags
+    name = queue_of_url(request.queue_url)
+    tags = request.tags
     if not tags:
         raise missing("Tags")
 
@@ -189,13 +192,15 @@ async def get_queue_url(call: Call, request: shapes.GetQueueUrl) -> shapes.Queue
 
 async def list_queues(call: Call, request: shapes.ListQueues) -> shapes.QueueUrls:
     """List the queues with a name prefix, sorted by name. The list is paginated if `MaxResults` is set."""
-    prefix, page_size = request.queue_name_prefix or "", _page_size(request.max_results)
+    prefix = request.queue_name_prefix or ""
+    page_size = _page_size(request.max_results)
     names: list[str] = []
     if _PREFIX.fullmatch(prefix):  # otherwise no queue name can match
         after = _read_token(request.next_token) if request.next_token else _just_before(prefix)
         infos = await _list(call, after, page_size + 1)
         names = [info.queue for info in infos if info.queue.startswith(prefix)]
-    (page, token), base = _page(names, page_size, request.max_results), call.base()
+    (page, token) = _page(names, page_size, request.max_results)
+    base = call.base()
     return shapes.QueueUrls(queue_urls=[call.location.queue_url(base, name) for name in page] or None, next_token=token)
 
 
@@ -203,7 +208,8 @@ async def list_dead_letter_source_queues(
     call: Call, request: shapes.ListDeadLetterSourceQueues
 ) -> shapes.SourceQueueUrls:
     """List the source queues of a dead-letter queue, sorted by name. The list is paginated if `MaxResults` is set."""
-    name, page_size = queue_of_url(request.queue_url), _page_size(request.max_results)
+    name = queue_of_url(request.queue_url)
+    page_size = _page_size(request.max_results)
     await _get(call, name)
     names: list[str] = []
     after: str | None = _read_token(request.next_token) if request.next_token else ""
@@ -211,11 +217,9 @@ async def list_dead_letter_source_queues(
         infos = await _list(call, after, SCAN_MAX)
         names += [info.queue for info in infos if sends_dead_letters(info, name)]
         after = infos[-1].queue if len(infos) == SCAN_MAX else None
-    (page, token), base, location = (
-        _page(names, page_size, request.max_results),
-        call.base(),
-        call.location.at(request.queue_url),
-    )
+    (page, token) = _page(names, page_size, request.max_results)
+    base = call.base()
+    location = call.location.at(request.queue_url)
     return shapes.SourceQueueUrls(queue_urls=[location.queue_url(base, each) for each in page], next_token=token)
 
 

@@ -37,11 +37,9 @@ _DEFAULT_OPTIONS = MessageMetadata()
 async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.Received:
     """Receive up to ten messages. A long poll waits for the first one."""
     queue = queue_of_url(request.queue_url)
-    max_messages, wait_s, visibility_s = (
-        request.max_number_of_messages,
-        request.wait_time_seconds,
-        request.visibility_timeout,
-    )
+    max_messages = request.max_number_of_messages
+    wait_s = request.wait_time_seconds
+    visibility_s = request.visibility_timeout
     check_range(
         max_messages, "MaxNumberOfMessages", 1, RECEIVE_MAX, f"Must be between 1 and {RECEIVE_MAX}, if provided."
     )
@@ -103,7 +101,8 @@ async def _to_sqs_messages(
     for delivery in outcome.deliveries:
         shared = _system(queue, delivery, location) if selection.system else {}
         for position in range(delivery.count):
-            part, message_id = next(found), delivery.message_id + position
+            part = next(found)
+            message_id = delivery.message_id + position
             if len(part.data) > INLINE_BYTES:
                 await asyncio.sleep(0)  # hashing a large message is slow, so let other tasks run
             system = shared

@@ -39,9 +39,11 @@ _JSON_OPTIONS: dict[str, Any] = {"object_pairs_hook": tuple} | {
 def format_body(body: str | bytes, wanted: str) -> Body:
     """Format the body as `wanted` if possible, and otherwise in the most readable format."""
     raw = body.encode() if isinstance(body, str) else body
-    formats, pretty = ["hex"], None
+    formats = ["hex"]
+    pretty = None
     if isinstance(body, str):
-        formats, pretty = ["text", "hex"], _pretty(body)
+        formats = ["text", "hex"]
+        pretty = _pretty(body)
     if pretty is not None:
         formats = ["json", *formats]
     chosen = wanted if wanted in formats else formats[0]
@@ -76,7 +78,8 @@ def _lines(value: Any, depth: int) -> list[str]:
     opening, closing = "{}" if isinstance(value, tuple) else "[]"
     if not value:
         return [opening, closing]
-    pieces, inner = [opening], "\n" + "  " * (depth + 1)
+    pieces = [opening]
+    inner = "\n" + "  " * (depth + 1)
     for number, each in enumerate(value):
         pieces.append(f",{inner}" if number else inner)
         if isinstance(value, tuple):

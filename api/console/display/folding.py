@@ -49,7 +49,8 @@ def fold_problems(problems: list[ProblemFoundOut], more: dict[str, int]) -> list
         if len(names) == 1:
             folds += [Fold([found], unlisted if found is group[-1] else 0) for found in group]
         else:
-            (title, link), count = _TITLES[code], len(names) + unlisted
+            (title, link) = _TITLES[code]
+            count = len(names) + unlisted
             named = ", ".join(names[:NAMED]) + (", …" if count > NAMED else "")
             folds.append(Fold(group, unlisted, f"{count:,} {title}", named, link))
     return folds

@@ -37,7 +37,8 @@ def _escape(character: str) -> str:
 
 def span(milliseconds: float) -> str:
     """Format a duration with at most its two largest units: 3 d 4 h, 12 min, 40 s."""
-    left, parts = abs(round(milliseconds)), []
+    left = abs(round(milliseconds))
+    parts = []
     if left < 1000:
         return f"{left} ms" if left else "0"
     for size, unit in _UNITS:

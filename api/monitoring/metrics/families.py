@@ -35,7 +35,8 @@ def histograms(
     """Return a family of histograms. `measured` has the label values of each."""
     family = HistogramMetricFamily(name, help_, labels=labels)
     for values, histogram in measured:
-        total, buckets = 0, []
+        total = 0
+        buckets = []
         for edge, count in zip(_EDGES, histogram.counts, strict=True):
             total += count
             buckets.append((edge, float(total)))

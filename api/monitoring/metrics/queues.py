@@ -90,7 +90,8 @@ def _stuck(scrape: Scrape) -> Iterator[Metric]:
     def is_led(name: str) -> bool:
         return scrape.routes.shard_of(name) in led
 
-    stuck, now_ms = scrape.problems.stuck, time.time_ns() // 1_000_000
+    stuck = scrape.problems.stuck
+    now_ms = time.time_ns() // 1_000_000
     for name in islice(filter(is_led, stuck.blocking), QUEUES_MAX):
         blocked.add_metric([name], (now_ms - stuck.blocking[name].since_ms) / 1000)
     for name in islice(filter(is_led, stuck.failing), QUEUES_MAX):

@@ -62,7 +62,9 @@ class Cache:
 
     def put(self, patterns: list[str], text: bytes) -> None:
         """Cache the rendered metrics for these queue patterns."""
-        self._patterns, self._text, self._read_s = patterns, text, time.monotonic()
+        self._patterns = patterns
+        self._text = text
+        self._read_s = time.monotonic()
 
 
 async def report_periodically(client: ShardRouter, meter: Meter) -> None:
@@ -79,7 +81,8 @@ CACHE = web.AppKey("metrics_cache", Cache)
 async def get_metrics(request: web.Request) -> web.Response:
     """Get this node's metrics in Prometheus's text format."""
     app = request.config_dict
-    cache, patterns = app[CACHE], authorize_local_read(request, ListQueues()).patterns
+    cache = app[CACHE]
+    patterns = authorize_local_read(request, ListQueues()).patterns
     async with cache.lock:
         text = cache.get(patterns)
         if text is None:
@@ -87,7 +90,8 @@ async def get_metrics(request: web.Request) -> web.Response:
             cache.put(patterns, text)
     headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store", "Server": SERVER}
     if quality(request.headers.get("Accept-Encoding", ""), "gzip", "*") > 0:
-        text, headers["Content-Encoding"] = await asyncio.to_thread(gzip.compress, text, 1), "gzip"
+        text = await asyncio.to_thread(gzip.compress, text, 1)
+        headers["Content-Encoding"] = "gzip"
     return web.Response(body=text, headers=headers | {"Vary": "Accept-Encoding"})
 
 

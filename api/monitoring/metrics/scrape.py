@@ -83,13 +83,16 @@ class Scrape:
 
 async def read_scrape(request: web.Request) -> Scrape:
     """Read the data for a scrape. What a replica cannot supply is left out."""
-    router, meter = router_of(request), request.config_dict[METER]
+    router = router_of(request)
+    meter = request.config_dict[METER]
     timeout_ms = min(TIMEOUT_MS, request.config_dict[SETTINGS].request_timeout_ms)
-    own, first = meter.read(router.in_flight), ReplicaScrape(0)
+    own = meter.read(router.in_flight)
+    first = ReplicaScrape(0)
     gateways = {meter.name: own}
     try:
         reported = await router.shard_0.metrics(meter.name, own, timeout_ms=timeout_ms)
-        first.metrics, gateways = reported.shard, reported.gateways | gateways
+        first.metrics = reported.shard
+        gateways = reported.gateways | gateways
         problems = await find_problems(request)
     except ClusterError as error:
         problems = without_queues(router, error)
@@ -146,10 +149,12 @@ async def _read_data_replica(name: str, client: ShardClient, timeout_ms: int) ->
 
 async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues, timeout_ms: int) -> bool:
     """Read a leader's queues into `replica`. Return False if the shard is in the middle of a split."""
-    replica.queues, after = [], ""
+    replica.queues = []
+    after = ""
     if not replica.is_leader or replica.is_copy or (replica.shard == 0 and router.data_shards):
         return True
-    steps, routes = len(router.shard_map.steps), router.routes
+    steps = len(router.shard_map.steps)
+    routes = router.routes
     while len(replica.queues) < QUEUES_MAX:
         page = msgspec.structs.replace(wanted, after=after)
         try:

@@ -97,7 +97,8 @@ async def create_key(request: web.Request) -> web.Response:
     if ADMIN in roles and params.queues != [ALL_QUEUES]:
         raise invalid("$.queues", "an admin key always covers all queues", "Omit queues, or use the manager role.")
     check_text(params.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
-    key_id, secret = new_id(), new_secret()
+    key_id = new_id()
+    secret = new_secret()
     ring = request.config_dict[KEYS]
     try:
         sealed = ring.seal(key_id, secret)
@@ -124,7 +125,8 @@ async def get_key(request: web.Request) -> web.Response:
         if key.id == key_id:
             used_ms, _ = await request.config_dict[KEYS].uses.last_used()
             return respond(request, _key(key, used_ms))
-    title, remedy = "There is no such access key", "GET /v1/keys lists them."
+    title = "There is no such access key"
+    remedy = "GET /v1/keys lists them."
     raise Problem(404, refusals.ACCESS_KEY_NOT_FOUND.replace("_", "-"), title, f"{title}.", remedy=remedy)
 
 

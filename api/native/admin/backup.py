@@ -29,7 +29,8 @@ class BackupStatusOut(msgspec.Struct):
 async def get_backup_status(request: web.Request) -> web.Response:
     """Get the time of the last backup, and whether the cluster is paused after a restore."""
     status = (await submit(request, GetBackupStatus())).outcome
-    backup, restore = status.backup, status.restore
+    backup = status.backup
+    restore = status.restore
     out = BackupStatusOut(
         last_backup=None if backup is None else timestamp(backup.at_ms),
         every_ms=0 if backup is None else backup.every_ms,

@@ -60,8 +60,10 @@ async def get_cluster(request: web.Request) -> web.Response:
 
 async def get_digest(request: web.Request) -> web.Response:
     """Get the digests of this node's replicas. Replicas of a shard at the same applied index have the same digest."""
-    router, timeout_ms = router_of(request), request.config_dict[SETTINGS].request_timeout_ms
-    first, status = await router.shard_0.digest(timeout_ms=timeout_ms), router.status()
+    router = router_of(request)
+    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
+    first = await router.shard_0.digest(timeout_ms=timeout_ms)
+    status = router.status()
     own = [shard for shard in router.data_shards if any(each.name == status.node for each in status.replicas_of(shard))]
     others, failures = await _by_shard({shard: router.client_of(shard).digest(timeout_ms=timeout_ms) for shard in own})
     return respond(request, DigestOut(status.node, [first, *others.values()], failures or UNSET))
@@ -69,7 +71,8 @@ async def get_digest(request: web.Request) -> web.Response:
 
 async def start_scrub(request: web.Request) -> web.Response:
     """Start a scrub, which verifies all stored data and compares the nodes."""
-    router, timeout_ms = router_of(request), request.config_dict[SETTINGS].request_timeout_ms
+    router = router_of(request)
+    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
     asked_ms = await router.shard_0.scrub(timeout_ms=timeout_ms)
     scrubs = {shard: client.scrub(timeout_ms=timeout_ms) for shard, client in router.data_shards.items()}
     started, failures = await _by_shard(scrubs)

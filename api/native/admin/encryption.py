@@ -36,7 +36,8 @@ class EncryptionOut(msgspec.Struct):
 
 async def get_encryption(request: web.Request) -> web.Response:
     """Get the storage keys that each node has and uses."""
-    client, nodes = request.config_dict[CLIENT], []
+    client = request.config_dict[CLIENT]
+    nodes = []
     found = Encryption(client.status(), client.shard_0.self_checks())
     for name, (state, cause, remedy) in found.verdicts.items():
         keys = found.nodes[name] or NodeKeys()

@@ -99,7 +99,8 @@ async def move_member(request: web.Request) -> web.Response:
 
 async def remove_member(request: web.Request) -> web.Response:
     """Remove a member permanently. Its name cannot be used again."""
-    name, client = _name(request), request.config_dict[CLIENT]
+    name = _name(request)
+    client = request.config_dict[CLIENT]
     if client.shard_map.version:
         shard_map = await client.read_map(timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
         if shards := shards_to_drain(shard_map, client.status(), name):

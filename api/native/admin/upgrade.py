@@ -59,7 +59,8 @@ async def raise_level(request: web.Request) -> web.Response:
 
     Every member must be connected and support the level. The request may be repeated.
     """
-    wanted, client = (await read(request, LevelIn)).level, router_of(request)
+    wanted = (await read(request, LevelIn)).level
+    client = router_of(request)
     if not LEVEL_MIN <= wanted <= LEVEL_NUMBER_MAX:
         raise out_of_range("$.level", LEVEL_MIN, LEVEL_NUMBER_MAX)
 
@@ -73,7 +74,8 @@ async def raise_level(request: web.Request) -> web.Response:
         outcome = (await submit(request, RaiseLevel(wanted), keyed=False, as_problem=as_problem)).outcome
         level = outcome.level
     if wanted < level:
-        detail, remedy = f"The cluster is at level {level}.", "To go back, restore copies of the data directories."
+        detail = f"The cluster is at level {level}."
+        remedy = "To go back, restore copies of the data directories."
         raise Problem(409, "level-cannot-be-lowered", "The level cannot be lowered", detail, remedy=remedy)
     # The controller raises a data shard that is unavailable now as soon as it can (`cluster.shards.upkeep`).
     await all_of(client.ask_optional(shard, RaiseLevel(level)) for shard in client.data_shards)
@@ -89,8 +91,11 @@ async def start_resync(request: web.Request) -> web.Response:
 
     This is allowed only while the problem states-differ exists. Data that only the other states hold is lost.
     """
-    body, router = await read(request, ResyncIn), router_of(request)
-    source, shard, status = body.source, body.shard, router.status()
+    body = await read(request, ResyncIn)
+    router = router_of(request)
+    source = body.source
+    shard = body.shard
+    status = router.status()
     if shard not in (shards := [each.shard for each in status.shards]):
         raise invalid("$.shard", "there is no such shard", f"Name one of {', '.join(map(str, shards))}.")
     status = msgspec.structs.replace(status, nodes=status.replicas_of(shard))
@@ -114,12 +119,14 @@ def _check_resync(status: Status, shard: int, source: str) -> None:
     if status.not_ready_for(RESYNC_LEVEL):
         raise _not_ready(status, RESYNC_LEVEL)
     if not any(node.scrub is not None and node.scrub.disagreement is not None for node in status.nodes):
-        detail, remedy = "No node reports states that differ without a majority.", "Compare them: trimaran scrub."
+        detail = "No node reports states that differ without a majority."
+        remedy = "Compare them: trimaran scrub."
         raise Problem(409, "resync-not-needed", "No resync is needed", detail, remedy=remedy)
     scrub = nodes[source].scrub
     ailing = {} if scrub is None else {node_of(name): cause for name, cause in scrub.ailing.items()}
     if source in ailing:
-        detail, remedy = f"{source} is damaged: {ailing[source]}.", "Choose another source."
+        detail = f"{source} is damaged: {ailing[source]}."
+        remedy = "Choose another source."
     elif sum(node.role == "voter" for node in status.nodes) < RESYNC_VOTERS_MIN:
         detail = f"{f'Shard {shard}' if shard else 'The cluster'} has fewer than {RESYNC_VOTERS_MIN} voters."
         remedy = "Give the shard another replica." if shard else "Add a node: trimaran cluster add."

@@ -26,8 +26,10 @@ from trimaran.api.http.problem import invalid, too_deep
 from trimaran.api.http.request import json_in_utf8, media_type, read_bytes
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, DEDUP_BYTES_MAX
 
-EVENT, EVENTS = "application/cloudevents+json", "application/cloudevents-batch+json"
-_PREFIX, _PLACE = "ce-", "$[{position}]"
+EVENT = "application/cloudevents+json"
+EVENTS = "application/cloudevents-batch+json"
+_PREFIX = "ce-"
+_PLACE = "$[{position}]"
 _NAME = re.compile(r"[a-z0-9]+", re.ASCII)
 _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
 _REQUIRED = ("id", "source", "type")
@@ -68,7 +70,8 @@ async def read_events(request: web.Request) -> tuple[list[MessageIn | PackedMess
     """Return the request's events as messages, and the template of their JSON paths. Raises `Problem`."""
     if media_type(request) not in (EVENT, EVENTS):  # a structured event may have ce- headers as well
         return [await _binary(request)], "$"
-    data, form = await read_bytes(request), media_type(request)
+    data = await read_bytes(request)
+    form = media_type(request)
     place = "$" if form == EVENT else _PLACE
     if len(data) <= INLINE_BYTES:
         return structured(data, form), place

@@ -59,7 +59,8 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     if fate.queue:
         detail += f", and is message {fate.message_id} there: {fate.state}"
     if fate.state == DELETED:
-        detail, remedy = f"{sentence.format_map(named)}, which has been deleted", _RESEND
+        detail = f"{sentence.format_map(named)}, which has been deleted"
+        remedy = _RESEND
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
     if fate.what != NEVER_SENT:
         problem.document |= {"title": "The message is no longer in the queue", "fate": fate_out(fate)}
@@ -74,6 +75,8 @@ def fate_out(fate: FinalState) -> FateOut:
     if fate.why:
         out.reason = fate.why
     if fate.queue:
-        out.queue, out.message_id, out.state = fate.queue, fate.message_id, fate.state
+        out.queue = fate.queue
+        out.message_id = fate.message_id
+        out.state = fate.state
         out.link = f"/v1/queues/{fate.queue}/messages/{fate.message_id}"
     return out

@@ -154,7 +154,8 @@ async def get_message(request: web.Request) -> web.Response:
 
 async def change_message(request: web.Request) -> web.Response:
     """Change a message that is not leased."""
-    queue, message_id = queue_name(request), _message_id(request)
+    queue = queue_name(request)
+    message_id = _message_id(request)
     params = await read_either(request, ChangeIn, PackedChangeIn)
     given = _given(params)
     if not given:
@@ -205,7 +206,8 @@ async def get_message_history(request: web.Request) -> web.Response:
 
 async def await_message(request: web.Request) -> web.Response:
     """Wait until a message is acked, dead-lettered or removed, and return its state."""
-    name, key = queue_name(request), request.query.get("key", "")
+    name = queue_name(request)
+    key = request.query.get("key", "")
     message_id = integer(request, "message_id", 0, 1, MESSAGE_ID_MAX)
     if bool(key) == bool(message_id):
         raise invalid("message_id", "exactly one of message_id and key is required", "Send one of them.")
@@ -234,7 +236,8 @@ def _event(event: Event, grant: Grant) -> EventOut:
     if event.what not in QUEUE_EVENTS:
         out.consumer = event.who or UNSET
     elif grant.sees(event.who):
-        out.queue, out.message_id = event.who or UNSET, event.message_id or UNSET
+        out.queue = event.who or UNSET
+        out.message_id = event.message_id or UNSET
     return out
 
 

@@ -118,7 +118,8 @@ class DryRunOut(msgspec.Struct):
 
 async def publish_messages(request: web.Request) -> web.Response:
     """Publish a message or an atomic batch, or do a dry run."""
-    topic, is_dry_run = queue_name(request, "topic"), choice(request, "dry_run", "false", "true") == "true"
+    topic = queue_name(request, "topic")
+    is_dry_run = choice(request, "dry_run", "false", "true") == "true"
     params = await read_either(request, PublishIn, PackedPublishIn)
     if not is_dry_run:
         return respond(request, await publish(partial(submit, request), topic, params, trace_of(request)), 201)

@@ -106,9 +106,12 @@ class ReceivedOut(TypedDict):
 
 async def receive_messages(request: web.Request) -> web.Response:
     """Receive and lease messages, and optionally ack earlier ones."""
-    name, params = queue_name(request), await read(request, ReceiveIn)
-    operation, keyed = receive_of(name, params, media_type(request)), await read_request_key(request)
-    submitter, drain = submitter_of(request), request.config_dict[DRAIN]
+    name = queue_name(request)
+    params = await read(request, ReceiveIn)
+    operation = receive_of(name, params, media_type(request))
+    keyed = await read_request_key(request)
+    submitter = submitter_of(request)
+    drain = request.config_dict[DRAIN]
     raw = wants_msgpack(request)
     return respond(request, await receive(submitter, keyed, drain, operation, params, reservation_of(request), raw=raw))
 
@@ -117,9 +120,12 @@ def receive_of(queue: str, params: ConsumerIn, form: str) -> Receive:
     """Build the operation for a request whose media type is `form`. Raises `Problem`."""
     lease_ms = 0 if params.lease_ms is UNSET else params.lease_ms
     check_text(params.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
-    count, wait_ms, bytes_max = 1, -1, 0
+    count = 1
+    wait_ms = -1
+    bytes_max = 0
     if isinstance(params, ReceiveIn):
-        count, wait_ms = params.max, -1 if params.wait_ms is UNSET else params.wait_ms
+        count = params.max
+        wait_ms = -1 if params.wait_ms is UNSET else params.wait_ms
         bytes_max = params.bytes_max if params.bytes_max < RECEIVE_BYTES_MAX else 0
     filter_json = read_consumer_filter(form, params.filter, params.filter_on)
     return Receive(
@@ -203,10 +209,12 @@ def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[s
     messages: list[dict[str, Any]] = []
     lease = receipt_prefix(outcome.token)
     for delivery in outcome.deliveries:
-        first_id, sent = delivery.message_id, timestamp(delivery.sent_ms)
+        first_id = delivery.message_id
+        sent = timestamp(delivery.sent_ms)
         for message_id, stored in zip(range(first_id, first_id + delivery.count), found, strict=False):
             message = {"message_id": message_id, "receipt": f"{lease}{message_id:x}", **decode_message(stored, raw=raw)}
-            message["attempt"], message["timestamp"] = delivery.attempt, sent
+            message["attempt"] = delivery.attempt
+            message["timestamp"] = sent
             if delivery.about is not None:
                 message |= options_out(delivery.about, message_id - first_id)
             messages.append(message)

@@ -98,7 +98,8 @@ class ResultsOut(msgspec.Struct):
 
 async def ack_messages(request: web.Request) -> web.Response:
     """Ack messages, which removes them from the queue."""
-    name, params = queue_name(request), await read(request, AckIn)
+    name = queue_name(request)
+    params = await read(request, AckIn)
     idempotency_key(request)  # validate the header even if no operation is submitted
     return respond(request, await ack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
@@ -112,7 +113,8 @@ async def ack(submit_operation: Submit, queue: str, params: AckIn, client: Shard
 
 async def nack_messages(request: web.Request) -> web.Response:
     """Nack messages, so that they are delivered again."""
-    name, params = queue_name(request), await read(request, NackIn)
+    name = queue_name(request)
+    params = await read(request, NackIn)
     idempotency_key(request)
     return respond(request, await nack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
@@ -140,7 +142,8 @@ def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
 
 async def extend_leases(request: web.Request) -> web.Response:
     """Extend the leases of messages."""
-    name, params = queue_name(request), await read(request, ExtendIn)
+    name = queue_name(request)
+    params = await read(request, ExtendIn)
     idempotency_key(request)
     return respond(request, await extend(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
@@ -199,7 +202,9 @@ async def settle(
     if not claims:
         return stale
     whole = operation(claims)
-    pieces, submitter, done = _pieces(whole, SPANS_MAX), PieceSubmitter(submit_operation, client, whole), 0
+    pieces = _pieces(whole, SPANS_MAX)
+    submitter = PieceSubmitter(submit_operation, client, whole)
+    done = 0
     try:
         if len(pieces) > 1:
             pieces = await submitter.choose(pieces, at_level_7=_pieces(whole, CLAIMS_PER_OPERATION))
@@ -227,12 +232,14 @@ def _pieces(whole: Ack | Nack | Extend, spans_max: int) -> list[Ack | Nack | Ext
 
 def _cut(claims: list[Claim], spans_max: int) -> Iterator[list[Claim]]:
     """Split claims, in order, so that no piece has too many claims or touches too many chunks."""
-    piece, spans = list[Claim](), set[int]()
+    piece = list[Claim]()
+    spans = set[int]()
     for claim in claims:
         spans |= spans_of([claim])
         if len(piece) == CLAIMS_PER_OPERATION or len(spans) > spans_max:
             yield piece
-            piece, spans = [], spans_of([claim])
+            piece = []
+            spans = spans_of([claim])
         piece.append(claim)
     yield piece
 

@@ -38,14 +38,16 @@ class _Shortcut:
     def __init__(self, request: web.Request) -> None:
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
-        self.route, self.media_type = route_of(request), response_type(request)
-        self._queue, self._form, self._submitter = (
-            queue_name(request),
-            media_type(request),
-            submitter_of(request),
-        )
-        self._client, self._drain, self._scope = request.app[CLIENT], request.app[DRAIN], KeyScope(request)
-        self._access_index, self.account = request[GRANT].access_index, request[GRANT].owner
+        self.route = route_of(request)
+        self.media_type = response_type(request)
+        self._queue = queue_name(request)
+        self._form = media_type(request)
+        self._submitter = submitter_of(request)
+        self._client = request.app[CLIENT]
+        self._drain = request.app[DRAIN]
+        self._scope = KeyScope(request)
+        self._access_index = request[GRANT].access_index
+        self.account = request[GRANT].owner
 
     def is_current(self) -> bool:
         return self._client.shard_0.access_index() == self._access_index
@@ -69,7 +71,9 @@ class _Send(_Shortcut):
 
 class _SendBatching:
     def __init__(self, submitter: Submitter, queue: str, form: str) -> None:
-        self._submitter, self._queue, self._form = submitter, queue, form
+        self._submitter = submitter
+        self._queue = queue
+        self._form = form
 
     def items(self, body: bytes) -> Sequence[Any] | None:
         return send.plain_messages(body, self._form)
@@ -86,7 +90,8 @@ class _Receive(_Shortcut):
     def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._queue, params, self._form)
-        keyed, raw = self._scope.request_key(key, body) if key else None, self.media_type == MSGPACK
+        keyed = self._scope.request_key(key, body) if key else None
+        raw = self.media_type == MSGPACK
         return receive.receive(self._submitter, keyed, self._drain, operation, params, reservation, raw=raw)
 
 

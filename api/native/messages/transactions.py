@@ -262,7 +262,8 @@ def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
             problem.document["detail"] = f"{fields[0]}{more}: the receipt no longer holds the message."
             problem.document |= {"field": fields[0], "stale": fields}
         case refusals.QUEUE_NOT_FOUND | refusals.QUEUE_FULL:
-            field, queue = f"{step.place}.queue", step.operation.queue
+            field = f"{step.place}.queue"
+            queue = step.operation.queue
             detail = f"{field} is {queue}. {problem.document['detail']}"
             problem.document |= {"field": field, "queue": queue, "detail": detail}
     return problem

@@ -35,7 +35,8 @@ def _is_outage(found: Finding) -> bool:
 
 def backup_problems(status: BackupStatus, now_ms: int, others: Iterable[Finding]) -> Iterator[Finding]:
     """Yield a finding if the cluster is paused, and one if a backup is overdue. `others` are the known problems."""
-    restore, backup = status.restore, status.backup
+    restore = status.restore
+    backup = status.backup
     if restore is not None and restore.is_paused:
         what = (
             f"The cluster was restored to {timestamp(restore.restored_to_ms)} and is paused: "

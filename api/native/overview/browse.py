@@ -22,7 +22,8 @@ from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.search import BrowseByState, MessageSummary
 from trimaran.storage.rights import Right
 
-LIMIT_DEFAULT, LIMIT_MAX = 50, 200
+LIMIT_DEFAULT = 50
+LIMIT_MAX = 200
 QUERIES_MAX = 60
 """The maximum number of scans for one request. The client continues with the cursor."""
 _CURSOR = r"^([0-9]{1,16})-([0-9]{1,16})$"
@@ -68,7 +69,8 @@ async def browse_messages(request: web.Request) -> web.Response:
     state: Any = choice(request, "state", "all", *_STATES)
     after_ms, after_id = _read_cursor(request.query.get("cursor", "0-0"))
     limit = integer(request, "limit", LIMIT_DEFAULT, 1, LIMIT_MAX)
-    reason_type, source = request.query.get("reason_type"), request.query.get("source", "")
+    reason_type = request.query.get("reason_type")
+    source = request.query.get("source", "")
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
     if source:
         check_existing_name(source, "source")
@@ -83,7 +85,9 @@ async def browse_messages(request: web.Request) -> web.Response:
         reason_type,
         source,
     )
-    found, resume, headers = list[MessageSummary](), None, dict[str, str]()
+    found = list[MessageSummary]()
+    resume = None
+    headers = dict[str, str]()
     for _ in range(QUERIES_MAX):
         (page, _), headers = await query(request, wanted)
         request[GRANT] = request[GRANT]._replace(throttle=None)  # a rate quota counts the request once

@@ -65,7 +65,8 @@ async def get_queue_flow(request: web.Request) -> web.Response:
 
 
 async def _answer(request: web.Request, series: int, span: str) -> web.Response:
-    history, span_s = request.app[HISTORY], SPANS[span]
+    history = request.app[HISTORY]
+    span_s = SPANS[span]
     step_s = next(step_s for step_s, kept_s in TIERS.items() if kept_s >= span_s)
     samples = await history.read([series], step_s, now_s() - span_s)
     rates = await history.rates(now_s(), [series])
@@ -76,7 +77,8 @@ async def _answer(request: web.Request, series: int, span: str) -> web.Response:
 
 def _sample_out(sample: Sample) -> FlowSampleOut:
     rates = Rates(*(round(1000 * count / sample.covered_ms, 3) for count in (sample.came, sample.went)))
-    at, oldest_ms = timestamp(1000 * sample.at_s), 1000 * sample.oldest_s
+    at = timestamp(1000 * sample.at_s)
+    oldest_ms = 1000 * sample.oldest_s
     return FlowSampleOut(at, rates.in_per_s, rates.out_per_s, sample.ready, oldest_ms, rates.drain_ms(sample.ready))
 
 

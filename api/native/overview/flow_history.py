@@ -137,7 +137,8 @@ class FlowHistory:
 
     async def add(self, now_s: int, covered_ms: int, measured: Mapping[int, Measured]) -> None:
         """Store one measurement per series, and delete expired samples."""
-        at_s, rows = now_s - now_s % STEP_S, msgspec.json.encode(measured).decode()
+        at_s = now_s - now_s % STEP_S
+        rows = msgspec.json.encode(measured).decode()
 
         def add(database: sqlite3.Connection) -> None:
             _merge(database, at_s)
@@ -182,7 +183,8 @@ class FlowHistory:
             if recent != self._sums_of:
                 texts = database.execute(_SUMS.format(column=column), window).fetchone()
                 series, totals = (msgspec.json.decode(text, type=list[int]) for text in texts)
-                self._sums, self._sums_of = dict(zip(series, totals, strict=True)), recent
+                self._sums = dict(zip(series, totals, strict=True))
+                self._sums_of = recent
             return self._sums
 
         return await self._in_thread(sums, READ_TIMEOUT_S)

@@ -31,7 +31,9 @@ class FlowRecorder:
     """Compares the counters of all queues with the previous sample, and adds the differences to the history."""
 
     def __init__(self, client: ShardRouter, history: FlowHistory, tables: QueueTables) -> None:
-        self._client, self._history, self._tables = client, history, tables
+        self._client = client
+        self._history = history
+        self._tables = tables
         self._totals: dict[int, tuple[int, int]] | None = None
         """The total inflow and outflow of each series at the previous sample; None if there is no valid one."""
         self._last_s = 0.0
@@ -60,7 +62,8 @@ class FlowRecorder:
             return  # catching up would look like a burst of messages, and scarce disk space belongs to the queues
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
-        queues, combined = Queues(), (0, 0, 0, 0)
+        queues = Queues()
+        combined = (0, 0, 0, 0)
         skipped_ids = await self._skipped_ids()
         async for series, queue in self._queues(queues):
             totals[series] = came, went = _totals(queue, skipped_ids)
@@ -81,7 +84,9 @@ class FlowRecorder:
         if self._is_incomplete:
             measured = dict.fromkeys((INCOMPLETE, *totals), (0, 0, 0, 0)) | measured
         covered_ms = max(1, round(1000 * (monotonic_s - self._last_s)))
-        self._totals, self._last_s, self._last_wall_s = totals, monotonic_s, now_s
+        self._totals = totals
+        self._last_s = monotonic_s
+        self._last_wall_s = now_s
         if before is not None:
             await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: combined})
 
@@ -92,7 +97,8 @@ class FlowRecorder:
 
     async def _queues(self, queues: Queues) -> AsyncIterator[tuple[int, QueueInfo]]:
         """Yield all queues with their series, and add them to `queues`."""
-        after, self._is_incomplete = "", False
+        after = ""
+        self._is_incomplete = False
         while True:
             response = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
             if not isinstance(response.outcome, QueueList):

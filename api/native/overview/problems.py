@@ -108,10 +108,12 @@ async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = 
     When consumers fail, all queues may have a backlog at the same time. Findings are therefore built only for the
     oldest backlogs, and the number of the remaining ones is returned as well.
     """
-    worst, count = list[QueueInfo](), 0
+    worst = list[QueueInfo]()
+    count = 0
     async for batch in in_batches(queues.all):
         if overdue := _overdue(queues, batch, now_ms, blocked):
-            worst, count = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:PER_CODE_MAX], count + len(overdue)
+            worst = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:PER_CODE_MAX]
+            count = count + len(overdue)
     others = [found async for batch in in_batches(await _suspects(queues)) for found in _other_problems(queues, batch)]
     return [*map(_backlog, worst), *others], count - len(worst)
 
@@ -129,7 +131,8 @@ def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Conta
 def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]:
     """Yield the problems of `batch` other than backlogs. `_suspects` must return every queue that can match here."""
     for queue in batch:
-        name, held = queue.queue, _held(queue)
+        name = queue.queue
+        held = _held(queue)
         if full := _full(queue, held + queue.dead):
             what = (
                 f"{name} is full and refuses messages: it has reached its {full} of {getattr(queue.settings, full):,}"
@@ -178,7 +181,8 @@ def _backlog(queue: QueueInfo) -> Finding:
 
 def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
     """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
-    settings, change = queue.settings, f"trimaran queues set {queue.queue}"
+    settings = queue.settings
+    change = f"trimaran queues set {queue.queue}"
     explain = f"trimaran message list {queue.queue}"
     if settings.paused:
         return "it is paused", "Resume it when its consumers may continue.", f"trimaran queues resume {queue.queue}"
@@ -242,7 +246,8 @@ class Problems:
     def add(self, found: list[Finding]) -> None:
         """Count the findings, and keep those that are among the most severe of their code."""
         self.counts.update((each.code, each.severity) for each in found)
-        ranked, per_code = sort_by_severity(self.worst + found), Counter[str]()
+        ranked = sort_by_severity(self.worst + found)
+        per_code = Counter[str]()
         self.worst = []
         for each in ranked:
             per_code[each.code] += 1
@@ -273,10 +278,13 @@ async def find_problems(request: web.Request) -> Problems:
     problems = Problems(
         [*cluster_problems, *signing_problems, *backup_problems(backup_status, now_ms, cluster_problems)]
     )
-    problems.queues, problems.stuck, problems.backup_status = queues, stuck, backup_status
+    problems.queues = queues
+    problems.stuck = stuck
+    problems.backup_status = backup_status
     problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
     problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
-    problems.push_targets, failing = targets, list(target_problems(targets))
+    problems.push_targets = targets
+    failing = list(target_problems(targets))
     found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *(each.queue for each in failing)})
     async for batch in in_batches(chain(found, failing, stuck.findings())):
         problems.add(batch)

@@ -38,7 +38,8 @@ async def visible_targets(request: web.Request) -> list[PushTarget]:
 def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:
     """Yield a finding for each target that is failing or disabled."""
     for target in targets:
-        name, health = target.queue, target.health
+        name = target.queue
+        health = target.health
         if health.state in FAILING_STATES:
             verb = "is disabled" if health.state == "disabled" else "is failing"
             what = f"The push target of {name} {verb}: {health.reason}"
@@ -46,7 +47,8 @@ def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:
 
 
 def _advice(target: PushTarget) -> tuple[str, str]:
-    name, is_sns = target.queue, is_subscription_queue(target.queue)
+    name = target.queue
+    is_sns = is_subscription_queue(target.queue)
     if target.health.reason == UNREADABLE:
         remedy = f"Restore that seal key, or {'subscribe the endpoint' if is_sns else 'set the target'} again."
         return remedy, "" if is_sns else f"trimaran push set {name} URL"

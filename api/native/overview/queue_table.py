@@ -75,7 +75,8 @@ class Queues:
         for state in STATES:
             self._total[state] += sum(map(attrgetter(state), queues))
         for queue in queues:
-            name, settings = queue.queue, queue.settings
+            name = queue.queue
+            settings = queue.settings
             self.by_name[name] = queue
             self.lower_names.append(name.lower())
             if settings.dead_letter_queue is not None:
@@ -119,7 +120,8 @@ class Cached(Generic[_T]):
     """
 
     def __init__(self, initial: _T, read_s_max: float = READ_S_MAX) -> None:
-        self._value, self._read_s_max = initial, read_s_max
+        self._value = initial
+        self._read_s_max = read_s_max
         self._read_s = -math.inf
         self._took_s = 0.0
         self._reading: asyncio.Task[None] | None = None
@@ -143,7 +145,9 @@ class Cached(Generic[_T]):
 
     def put(self, value: _T) -> None:
         """Store a value that was just read elsewhere, and keep it for the longest possible time."""
-        self._value, self._read_s, self._took_s = value, time.monotonic(), self._read_s_max
+        self._value = value
+        self._read_s = time.monotonic()
+        self._took_s = self._read_s_max
 
     async def _refresh(self, read: Callable[[], Awaitable[_T]]) -> None:
         began_s = time.monotonic()

@@ -66,7 +66,8 @@ async def search(request: web.Request) -> web.Response:
     if (within := request.query.get("queue")) is not None:
         after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
         return respond(request, await _search_content(request, within, text, after))
-    part, visible = text.lower(), await visible_queues(request)
+    part = text.lower()
+    visible = await visible_queues(request)
     queues = await _find_queues(visible, part)
     messages = [_message_out(each) for each in await _find_messages(request, text)]
     producers, consumers = [await _find_registrations(request, kind, part) for kind in get_args(Kind)]
@@ -74,7 +75,8 @@ async def search(request: web.Request) -> web.Response:
 
 
 def _message_out(found: FoundMessage) -> FoundMessageOut:
-    sent, excerpt = timestamp(found.sent_ms), found.excerpt or UNSET
+    sent = timestamp(found.sent_ms)
+    excerpt = found.excerpt or UNSET
     return FoundMessageOut(found.queue, found.message_id, found.state, sent, found.by, excerpt)  # type: ignore[arg-type]
 
 
@@ -97,7 +99,9 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
 
 async def _find_queues(queues: Queues, part: str) -> list[str]:
     """Return the queue names that contain `part`: exact matches first, then prefixes, then the rest."""
-    equal, beginning, others = list[int](), list[int](), list[int]()
+    equal = list[int]()
+    beginning = list[int]()
+    others = list[int]()
     async for batch in in_batches(queues.containing(part)):
         for index in batch:
             name = queues.lower_names[index]
@@ -123,7 +127,8 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
 
 
 async def _find_registrations(request: web.Request, kind: Kind, part: str) -> list[str]:
-    found, wanted = list[str](), request[GRANT].bound(ListRegistrations(kind))
+    found = list[str]()
+    wanted = request[GRANT].bound(ListRegistrations(kind))
     while len(found) < FOUND_MAX:
         page = await read_local(request, wanted)
         if not page.registrations:

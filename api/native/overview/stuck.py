@@ -102,12 +102,15 @@ def stuck_cache() -> Cached[StuckWork]:
 
 async def visible_stuck_work(request: web.Request, now_ms: int) -> StuckWork:
     """Return the recently found stuck work that the request's key may see. Raises `ClusterError`."""
-    cache, grant, is_outdated = request.config_dict[STUCK], request[GRANT], False
+    cache = request.config_dict[STUCK]
+    grant = request[GRANT]
+    is_outdated = False
     try:
         async with asyncio.timeout(WAIT_S):
             stuck = await cache.get(partial(_read_all, request, now_ms))
     except TimeoutError:  # the check continues in the background
-        stuck, is_outdated = cache.latest, True
+        stuck = cache.latest
+        is_outdated = True
     if grant.key is not None and ALL_QUEUES not in grant.key.queues:
         stuck = stuck.visible(grant.sees)
     return msgspec.structs.replace(stuck, is_outdated=is_outdated)
@@ -129,7 +132,8 @@ async def _read_all(request: web.Request, now_ms: int) -> StuckWork:
 async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo], now_ms: int) -> StuckWork:
     """Inspect those of `queues` that may have a stuck message. Raises `ClusterError`."""
     suspects = [queue async for some in in_batches(queues) for queue in some if _may_be_stuck(queue)]
-    stuck, done = StuckWork(), 0
+    stuck = StuckWork()
+    done = 0
     while batch := suspects[done : done + QUEUES_PER_QUERY]:
         page = (
             await continue_local_read(request, FindStuckMessages([each.queue for each in batch], now_ms - BLOCKED_MS))
@@ -152,7 +156,8 @@ def _failures_min(queue: QueueInfo) -> int:
 
 def _may_be_stuck(queue: QueueInfo) -> bool:
     """Whether the queue's counters and settings allow for a blocked group or a failing message."""
-    failures, is_waiting = queue.counts.nacked + queue.counts.lease_ended, bool(queue.leased or queue.delayed)
+    failures = queue.counts.nacked + queue.counts.lease_ended
+    is_waiting = bool(queue.leased or queue.delayed)
     if queue.settings.fifo and queue.ready and (is_waiting or failures):
         return True
     if 0 < queue.settings.attempts_max < FAILURES_WITH_LIMIT_MIN:
@@ -164,7 +169,8 @@ def _may_be_stuck(queue: QueueInfo) -> bool:
 
 
 def _blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Finding:
-    target, failed = f"{queue} {message.message_id}", f"has failed {_times(message.failures)}"
+    target = f"{queue} {message.message_id}"
+    failed = f"has failed {_times(message.failures)}"
     command = f"trimaran message history {target}"
     if message.failures:
         cause = failed + (f" and is delayed until {timestamp(message.due_ms)}" if message.state == "delayed" else "")
@@ -206,14 +212,17 @@ def _failing_message(queue: str, message: StuckMessage, attempts_max: int) -> Fi
 
 
 def _failing_schedule(failing: FailingSchedule) -> Finding:
-    name, target = failing.schedule, failing.queue or failing.topic
+    name = failing.schedule
+    target = failing.queue or failing.topic
     _, cause, _ = REFUSALS.get(failing.cause, (0, failing.cause, ""))
     command = f"trimaran schedules show {shlex.quote(name)}"
     match failing.cause:
         case refusals.QUEUE_NOT_FOUND if failing.queue:
-            remedy, command = "Create the queue, or point the schedule at another.", f"trimaran queues create {target}"
+            remedy = "Create the queue, or point the schedule at another."
+            command = f"trimaran queues create {target}"
         case refusals.TOPIC_NOT_FOUND if failing.topic:
-            remedy, command = "Create the topic, or point the schedule at another.", f"trimaran topics create {target}"
+            remedy = "Create the topic, or point the schedule at another."
+            command = f"trimaran topics create {target}"
         case refusals.QUEUE_FULL | refusals.QUOTA_EXCEEDED:
             remedy = "Let the destination's consumers catch up, or raise the limit."
         case cause_code if cause_code == STORE_FULL:

@@ -63,7 +63,9 @@ class ResultPageOut(msgspec.Struct):
 
 async def complete_step(request: web.Request) -> web.Response:
     """Ack a workflow's step, and store its result."""
-    queue, params, block = queue_name(request), await read(request, CompleteStepIn), b""
+    queue = queue_name(request)
+    params = await read(request, CompleteStepIn)
+    block = b""
     if (receipt := read_receipt(params.receipt)) is None:
         raise invalid("$.receipt", "not a valid receipt", "Send the receipt exactly as it was received.")
     check_text(params.note or "", NOTE_BYTES_MAX, "$.note", empty=True)

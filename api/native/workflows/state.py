@@ -86,7 +86,8 @@ async def list_workflows(request: web.Request) -> web.Response:
     """List the workflows that belong to a queue. Those with a queue that the access key does not cover are omitted."""
     wanted = choice(request, "status", "any", *STATUSES)
     status = next((each for each in STATUSES if each == wanted), None)
-    limit, start = integer(request, "limit", 100, 1, LIST_MAX), integer(request, "start", START_MAX, 0, START_MAX)
+    limit = integer(request, "limit", 100, 1, LIST_MAX)
+    start = integer(request, "start", START_MAX, 0, START_MAX)
     page = (await submit(request, ListWorkflows(queue_name(request), limit, status, start))).outcome
     visible = [_summary(each) for each in page.workflows if all(map(request[GRANT].sees, each.queues))]
     return respond(request, WorkflowsOut(visible, UNSET if page.resume is None else page.resume))
@@ -129,13 +130,15 @@ def failed_step(step: Node, grant: Grant) -> FailedStepOut:
     """Return a failed step as a response object."""
     out = FailedStepOut(step.number, step.name, step.reason, not step.queue_number, step.is_tolerated)
     if grant.sees(step.queue):
-        out.queue, out.message_id = step.queue, step.message_id or UNSET
+        out.queue = step.queue
+        out.message_id = step.message_id or UNSET
     return out
 
 
 def _summary(workflow: Workflow) -> WorkflowSummaryOut:
     steps = StepCountsOut(sum(workflow.steps), *workflow.steps)
-    created, ended = timestamp(workflow.created_ms), timestamp(workflow.ended_ms) if workflow.ending else None
+    created = timestamp(workflow.created_ms)
+    ended = timestamp(workflow.ended_ms) if workflow.ending else None
     return WorkflowSummaryOut(workflow.id, workflow.name, workflow.queues, workflow.status, steps, created, ended)
 
 

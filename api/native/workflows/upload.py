@@ -95,13 +95,15 @@ class WorkflowUploadedOut(msgspec.Struct):
 
 async def upload_workflow(request: web.Request) -> web.Response:
     """Upload a workflow, or the next part of one. Repeating a request has no effect while the workflow is kept."""
-    queue, workflow = queue_name(request), workflow_id(request)
+    queue = queue_name(request)
+    workflow = workflow_id(request)
     params = await read_either(request, WorkflowPartIn, PackedWorkflowPartIn)
     check_text(params.name, WORKFLOW_NAME_BYTES_MAX, "$.name", empty=True)
     given: Sequence[WorkflowNodeIn | PackedWorkflowNodeIn] = params.nodes
     if trace := trace_of(request):
         attach_trace(trace, [node.message for node in given if node.message is not UNSET])
-    nodes, messages = [], []
+    nodes = []
+    messages = []
     for position, node in enumerate(given):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()

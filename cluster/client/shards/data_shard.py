@@ -31,7 +31,8 @@ class _DataShardLinks(Links):
 
     def start(self) -> None:
         """See `Links.start`."""
-        self._addresses, self._links = {}, {}
+        self._addresses = {}
+        self._links = {}
         self._grace_until_s = time.monotonic() + CONNECT_S
         super().start()
 
@@ -86,7 +87,8 @@ class DataShardClient(ShardClient):
         """`route` submits an operation to the shard that has its queue by then. `observe` gets every report."""
         super().__init__(node, "", tls, observe, route)
         self.started_s = time.monotonic()
-        self.links.shard, self.links.cluster = shard, cluster
+        self.links.shard = shard
+        self.links.cluster = cluster
         self.links.announcer = announcer
         self._no_majority = f"shard {shard} has no majority that this node can reach"
         self.start()
@@ -101,7 +103,8 @@ class DataShardClient(ShardClient):
 
     def _reader(self) -> Connection:
         """Return this node's replica if it is ready, otherwise the leader, otherwise the most current replica."""
-        links, now_s = self.links, time.monotonic()
+        links = self.links
+        now_s = time.monotonic()
         leader = links.leader.name if links.leader is not None else None
         ranked = [
             ((report.trouble is None, link is links.own, name == leader, report.applied_index), link.connection)
@@ -127,7 +130,9 @@ class DataShardClient(ShardClient):
 
         Only a leader's membership is sure to be current. Without one, the `settled` replicas count as the voters.
         """
-        links, report, now_s = self.links, self.leader_report(), time.monotonic()
+        links = self.links
+        report = self.leader_report()
+        now_s = time.monotonic()
         known = {} if report is None else {member.name: member for member in report.members}
         members = [
             known.get(name) or MemberReport(name, address, report is None and name in settled)
@@ -141,11 +146,13 @@ class DataShardClient(ShardClient):
         links = self.links
         reports = {name: report for name, report in links.reports().items() if shard_of(name) == links.shard}
         if links.leader is not None and (report := reports.get(links.leader.name)) is not None:
-            leader, trouble = node_of(report.node), None
+            leader = node_of(report.node)
+            trouble = None
         else:
             report = max(reports.values(), key=lambda each: each.applied_index, default=None)
             has_quorum = any(each.has_quorum for each in reports.values())
-            leader, trouble = None, "no leader is known" if has_quorum else self._no_majority
+            leader = None
+            trouble = "no leader is known" if has_quorum else self._no_majority
         if report is None:
             return ShardStatus(links.shard, None, 0, 0, 0, trouble)
         return ShardStatus(

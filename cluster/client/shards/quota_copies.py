@@ -33,7 +33,8 @@ class QuotaCopier:
 
         `recovery_count` returns how often a shard has been recovered by force, which may have lost it a copy.
         """
-        self._ask, self._recovery_count = ask, recovery_count
+        self._ask = ask
+        self._recovery_count = recovery_count
         self._reported: dict[int, QuotaList] = {}
         self._sent: dict[int, tuple[CopyQuotas, int]] = {}
         """The latest copy that each shard has accepted, and its recovery count at the time."""

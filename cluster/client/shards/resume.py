@@ -24,7 +24,8 @@ SPLIT_UNDECIDED = "a split has not been decided in time, and its new shard may s
 
 async def resume_all(router: ShardRouter, timeout_ms: int) -> Reply[Any]:
     """Resume all shards, and return the last reply or the first refusal. Raises `ClusterError`."""
-    deadline_s, resumed = time.monotonic() + timeout_ms / 1000, set[int]()
+    deadline_s = time.monotonic() + timeout_ms / 1000
+    resumed = set[int]()
     while True:
         # Shard 0 comes last, because releases up to 0.2.0 look only there for a pause.
         for shards in (router.data_shards.keys() - resumed, {0} - resumed):

@@ -44,7 +44,8 @@ class KnownDamage:
     """The known damage of one replica. It outlives the store, and publishes its results in `counters`."""
 
     def __init__(self, directory: Path, counters: ScrubCounters) -> None:
-        self._directory, self._counters = directory, counters
+        self._directory = directory
+        self._counters = counters
         self._written = read_known_damage(directory)
         self._messages = dict(self._written.messages)
         self._unexamined = deque[int]()
@@ -81,12 +82,15 @@ class KnownDamage:
     def on_repaired(self, record: DamageRecord, now_s: float) -> None:
         """Record a finished repair, and start doubting findings about the log if they keep returning."""
         if not record.entries:
-            self._resynced_cause, self._clean_passes = record.cause, self._counters.clean_passes
+            self._resynced_cause = record.cause
+            self._clean_passes = self._counters.clean_passes
             return
         has_passed = self.tolerance.passed_checks != self._passed_checks
-        self._repairs, self._passed_checks = 1 if has_passed else self._repairs + 1, self.tolerance.passed_checks
+        self._repairs = 1 if has_passed else self._repairs + 1
+        self._passed_checks = self.tolerance.passed_checks
         if self._repairs >= REPAIRS_MAX or record.entries & self._repaired_entries:
-            self.tolerance.is_enabled, self._doubt_until_s = True, now_s + DOUBT_S
+            self.tolerance.is_enabled = True
+            self._doubt_until_s = now_s + DOUBT_S
         self._repaired_entries = record.entries
 
     # --- the state ----------------------------------------------------------------------------------------------------
@@ -108,7 +112,8 @@ class KnownDamage:
         """Accept damage to the state as known if all `peers` have it too. Return whether the replica may serve."""
         if not record.is_state_damage or not peers <= self._sharing_peers or now_s < self._next_state_s:
             return False
-        self.tolerance.state_cause, self._clean_passes = record.cause, self._counters.clean_passes
+        self.tolerance.state_cause = record.cause
+        self._clean_passes = self._counters.clean_passes
         self._next_state_s = now_s + STATE_BACKOFF_S
         self._publish()
         return True
@@ -119,7 +124,8 @@ class KnownDamage:
         """Forget damage that is gone, and publish the rest. Raises `DamageError`."""
         if now_s < self._next_s:
             return
-        self._next_s, tolerance = now_s + STEP_S, self.tolerance
+        self._next_s = now_s + STEP_S
+        tolerance = self.tolerance
         if self._counters.clean_passes != self._clean_passes:
             tolerance.state_cause = self._resynced_cause = ""
         if tolerance.finding:
@@ -143,12 +149,14 @@ class KnownDamage:
                 del self._messages[index]
 
     def _publish(self) -> None:
-        counters, tolerance = self._counters, self.tolerance
+        counters = self._counters
+        tolerance = self.tolerance
         finding = tolerance.state_cause or tolerance.finding or self._compaction_failure
         if finding and not self._finding:
             _log.error("a check keeps failing, and no repair helps", cause=finding, remedy="run trimaran doctor")
         self._finding = finding
-        counters.known_finding, counters.known_state_cause = finding or self._lost_writes or None, tolerance.state_cause
+        counters.known_finding = finding or self._lost_writes or None
+        counters.known_state_cause = tolerance.state_cause
         counters.damaged_messages = sum(map(len, self._messages.values()))
         record = KnownDamageRecord(dict(self._messages), tolerance.finding, tolerance.state_cause)
         if record != self._written:

@@ -33,10 +33,14 @@ class Assignment:
 
     def __init__(self, config: ReplicaConfig) -> None:
         """Raises `UnusableError` if the layout does not list the replica, or is older than its shard."""
-        self.name, self._directory = config.replica or config.node, Path(config.directory)
+        self.name = config.replica or config.node
+        self._directory = Path(config.directory)
         self._data = self._directory.parent
         self._layout = read_layout(self._data)
-        self.shard, self.cluster, self.peers, self.listen = 0, config.cluster, config.peers, config.listen
+        self.shard = 0
+        self.cluster = config.cluster
+        self.peers = config.peers
+        self.listen = config.listen
         self._configured_nodes = config.peers
         self._recorded: tuple[Replica, int, int] | None = None
         self._due_s = -inf
@@ -56,7 +60,9 @@ class Assignment:
         )
 
     def _adopt(self, layout: Layout) -> None:
-        self._layout, self.cluster, self.shard = layout, layout.cluster, layout.followed_shard(self.name)
+        self._layout = layout
+        self.cluster = layout.cluster
+        self.shard = layout.followed_shard(self.name)
         self.peers = layout.group(self.shard)
 
     @property
@@ -136,7 +142,8 @@ class Assignment:
 
     def record_layout(self, replica: Replica) -> None:
         """In shard 0, write the layout file if the map or the membership has changed."""
-        shard_map, memberships = replica.shard_map, replica.engine.memberships
+        shard_map = replica.shard_map
+        memberships = replica.engine.memberships
         if not shard_map.version or shard_of(self.name):
             return
         state = replica, shard_map.version, memberships.version

@@ -43,7 +43,8 @@ class Layout(msgspec.Struct, frozen=True):
 
     def followed_shard(self, replica: str) -> int:
         """Return the shard whose log a replica follows: its own, or during a split the parent."""
-        shard, change = shard_of(replica), self.shard_map.change
+        shard = shard_of(replica)
+        change = self.shard_map.change
         return shard if shard in self.shard_map.shards or change is None else change.task.shard
 
     def is_retired(self, replica: str) -> bool:

@@ -43,9 +43,12 @@ def plan_recovery(node: Survivor, shards: Collection[int], lost: Collection[str]
 
     With shard 0 come the data shards whose last replica is on this node. `address` is the node's Raft address.
     """
-    name, layout = node.identity.node, node.layout
+    name = node.identity.node
+    layout = node.layout
     layout = msgspec.structs.replace(layout, nodes=layout.nodes | {name: address})
-    wanted, elsewhere, directory = set(shards), dict[int, list[str]](), []
+    wanted = set(shards)
+    elsewhere = dict[int, list[str]]()
+    directory = []
     if lost:
         membership = _without_lost(summarize(node.shards[0].store, node.founders).membership, name, address, lost)
         if any(len(read_placement(each.store).steps) > len(layout.shard_map.steps) for each in node.shards):
@@ -102,6 +105,7 @@ def _alone(node: Survivor, layout: Layout, shard: int) -> tuple[SurvivorShard, M
         others = ", ".join(sorted(set(map(node_of, replicas)) - {node.identity.node}))
         remedy = f"recover it on one of {others}, or restore a backup" if others else "restore a backup"
         raise NotRecoverableError(f"{node.unusable.get(shard, f'it has no replica of shard {shard}')}: {remedy}")
-    before, name = summarize(stored.store, node.founders).membership, stored.replica
+    before = summarize(stored.store, node.founders).membership
+    name = stored.replica
     removed = {*before.removed, *before.members, *shard_map.group(shard)} - {name}
     return stored, Membership(layout.cluster, {name: layout.address(name, replicas[name])}, {}, tuple(sorted(removed)))

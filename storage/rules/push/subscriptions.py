@@ -28,12 +28,14 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 def put_http_subscription(work: UnitOfWork, operation: PutHttpSubscription) -> Outcome:
     """Create a pending subscription, or change one. Its target becomes active."""
-    topic, name = work.topic(operation.topic), subscription_queue(operation.topic, operation.name)
+    topic = work.topic(operation.topic)
+    name = subscription_queue(operation.topic, operation.name)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     if topic.fifo:
         return Refused(TOPIC_KIND)
-    old, queue = find_push_target(work.state, name), work.queue(name)
+    old = find_push_target(work.state, name)
+    queue = work.queue(name)
     base = old or PushTarget(name, operation.settings, work.now_ms, is_pending=True)
     if operation.instead_of != base.version or (old is None and find_subscription(work, topic, operation.name)):
         return Refused(SUBSCRIPTION_CHANGED)

@@ -58,7 +58,8 @@ def apply(work: UnitOfWork, operation: ShardOperation) -> Outcome:
             after = _clean_up(work, before)
     if after != before:
         work.state.put(keys.PLACEMENT_KEY, records.encode(after))
-        work.ownership, work.is_placement_changed = find_ownership(work.state), True
+        work.ownership = find_ownership(work.state)
+        work.is_placement_changed = True
     return ShardPlacement(after)
 
 
@@ -103,7 +104,8 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
 
 
 def _clean_up(work: UnitOfWork, placement: Placement) -> Placement:
-    after, ownership = placement.cleanup, work.ownership
+    after = placement.cleanup
+    ownership = work.ownership
     # Fenced names return if their split is cancelled, so nothing is deleted while one is in progress.
     if after is None or ownership is None or placement.split is not None:
         return placement

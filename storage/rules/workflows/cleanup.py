@@ -16,7 +16,8 @@ from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, read_wor
 def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
     """Enter the phase `CLOSING` or `DELETING`, unless the workflow has reached it."""
     if workflow.record.phase < phase:
-        workflow.record.phase, workflow.record.cursor = phase, 0
+        workflow.record.phase = phase
+        workflow.record.cursor = 0
 
 
 def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
@@ -33,19 +34,22 @@ def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
         workflow.unschedule(node)
         _remove_message(work, workflow, node)
     if record.cursor == record.uploaded:
-        record.phase, record.expires_ms = Phase.KEPT, work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
+        record.phase = Phase.KEPT
+        record.expires_ms = work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
 
 
 def _remove_message(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
     if step.queue_number:
-        queue, step.queue_number = work.queue_by_number(step.queue_number), 0
+        queue = work.queue_by_number(step.queue_number)
+        step.queue_number = 0
         workflow.put(step)  # first, so that the removal does not open the workflow again
         if queue is not None:
             cancel_message(work, CancelMessage(queue.name, step.message_id))
 
 
 def _kept_ms(work: UnitOfWork, name: str, size: int) -> int:
-    queue, catalog = work.queue(name), find_catalog(work.state, name)
+    queue = work.queue(name)
+    catalog = find_catalog(work.state, name)
     assert queue is not None, "a workflow stops when its queue is deleted"
     assert catalog is not None, "a queue with a workflow has a catalog"
     kept_ms = queue.settings.history_ms or HISTORY_MS

@@ -17,7 +17,9 @@ from trimaran.storage.work.workflows import OpenWorkflow, find_content
 
 def hold(workflow: OpenWorkflow, step: Node, block: ParsedBlock, position: int) -> None:
     """Keep one message of a block of the current entry for a step."""
-    work, number, size = workflow.work, workflow.record.number, block.sizes[position]
+    work = workflow.work
+    number = workflow.record.number
+    size = block.sizes[position]
     place = BlockSlice(block.bodies.offset, len(block.sizes), position, 1, block.places[position], size)
     chunk = Chunk(work.index, work.now_ms, [place], struct.pack("<I", size), [Segment(0, 1)])
     work.state.put(keys.chunk_key(number, step.number), records.encode(chunk))
@@ -27,7 +29,8 @@ def hold(workflow: OpenWorkflow, step: Node, block: ParsedBlock, position: int) 
 
 def discard(workflow: OpenWorkflow, step: Node) -> None:
     """Stop holding a step's bytes, if there are any."""
-    state, number = workflow.work.state, workflow.record.number
+    state = workflow.work.state
+    number = workflow.record.number
     if (chunk := find_content(state, workflow.record, step)) is not None:
         state.delete(keys.chunk_key(number, step.number))
         state.delete(keys.entry_key(chunk.index, number, step.number))

@@ -23,8 +23,10 @@ STEP_COST = 2
 
 def enqueue(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
     """Enqueue a step, or block it. It does not overtake the blocked steps of its queue."""
-    queue, message = work.queue(step.queue), _message_of(work, workflow.record, step)
-    is_first, size = work.state.first(blocked_prefix(step.queue)) is None, message.blocks[0].size
+    queue = work.queue(step.queue)
+    message = _message_of(work, workflow.record, step)
+    is_first = work.state.first(blocked_prefix(step.queue)) is None
+    size = message.blocks[0].size
     fits = queue is not None and queue.has_capacity(1, size) and not _exceeds_quota(work, queue, size)
     if is_first and queue and fits and _is_here(work, workflow.record, step):
         _send(work, workflow, step, queue, message)
@@ -59,7 +61,8 @@ def _unblock_step(work: UnitOfWork, key: bytes) -> bool:
         work.state.delete(key)
         return True
     step = read_node(work.state, record, keys.read_u32(key[-4:]))
-    queue, message = work.queue(step.queue), _message_of(work, record, step)
+    queue = work.queue(step.queue)
+    message = _message_of(work, record, step)
     if not _is_here(work, record, step):
         with OpenWorkflow(work, record) as workflow:
             workflow.fail_step(step, "failed", "its queue was deleted, and that name now belongs to another shard")
@@ -96,11 +99,15 @@ def _message_of(work: UnitOfWork, record: Workflow, step: Node) -> Chunk:
 
 def _send(work: UnitOfWork, workflow: OpenWorkflow, step: Node, queue: Queue, message: Chunk) -> None:
     """Add the message. Its options are adapted, because the queue's settings may have changed since the upload."""
-    record, options, settings = workflow.record, step.options or PLAIN, queue.settings
+    record = workflow.record
+    options = step.options or PLAIN
+    settings = queue.settings
     key = f"{STEP_KEY_PREFIX}{record.id}/{step.number}"
     group = options.group or (key if settings.fifo else "")
     options = replace(options, key=key, group=group, priority=0 if settings.groups else options.priority)
-    step.queue_number, step.message_id, step.options = queue.number, send_stored(work, queue, message, options), None
+    step.queue_number = queue.number
+    step.message_id = send_stored(work, queue, message, options)
+    step.options = None
     workflow.put(step, NodeState.ACTIVE)
     contents.discard(workflow, step)
     if queue.name != record.queues[0]:

@@ -29,7 +29,8 @@ def workflow_due(work: UnitOfWork, number: int, steps_max: int) -> int:
 
 def advance(work: UnitOfWork, workflow: OpenWorkflow, steps_max: int = WORKFLOW_OPERATION_STEPS) -> int:
     """Do about `steps_max` steps of a workflow's outstanding work. Returns the steps done."""
-    record, steps = workflow.record, 0
+    record = workflow.record
+    steps = 0
     while steps < steps_max:
         if record.phase is Phase.RUNNING and (number := workflow.next_scheduled()) is not None:
             node = workflow.node(number)

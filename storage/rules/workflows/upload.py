@@ -50,7 +50,8 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
         return refused
     with OpenWorkflow(work, record) if record else _create(work, operation, queues[operation.queue]) as workflow:
         record = workflow.record
-        record.queues, record.expires_ms = list(names), work.now_ms + operation.timeout_ms
+        record.queues = list(names)
+        record.expires_ms = work.now_ms + operation.timeout_ms
         record.uploaded += len(operation.nodes)
         record.cursor = NO_NODE if tree.parent is None else tree.parent.number
         record.steps[NodeState.WAITING] += count
@@ -84,7 +85,8 @@ class _Tree:
     """Places new nodes in a workflow's tree, without writing anything."""
 
     def __init__(self, work: UnitOfWork, record: Workflow | None) -> None:
-        self._state, self._record = work.state, record
+        self._state = work.state
+        self._record = record
         self.changed: dict[int, Node] = {}
         self.parent = None if record is None else self._open(record.cursor)
         """The chain or group of the next node."""
@@ -109,9 +111,12 @@ class _Tree:
 
     def _place(self, number: int, planned: PlannedNode) -> Node:
         node = Node(number, planned.kind, number + 1 + planned.descendants, allows_failures=planned.allows_failures)
-        node.queue, node.name, node.options = planned.queue, planned.name, planned.options
+        node.queue = planned.queue
+        node.name = planned.name
+        node.options = planned.options
         if (parent := self.parent) is not None:
-            node.parent, node.depth = parent.number, parent.depth + 1
+            node.parent = parent.number
+            node.depth = parent.depth + 1
             node.source = parent.last_member if parent.kind == "chain" and parent.members else parent.source
             node.is_final = parent.is_final and (parent.kind == "group" or node.end == parent.end)
             node.is_tolerated = parent.is_tolerated or parent.allows_failures
@@ -124,7 +129,8 @@ def _check_steps(operation: UploadWorkflow, queues: dict[str, Queue], block: Par
     """Refuse the first step that its queue would never accept."""
     steps = [(position, node) for position, node in enumerate(operation.nodes) if node.kind == "step"]
     for (position, step), body_bytes, size in zip(steps, block.body_bytes, block.sizes, strict=True):
-        settings, options = queues[step.queue].settings, step.options or PLAIN
+        settings = queues[step.queue].settings
+        options = step.options or PLAIN
         if body_bytes > settings.body_bytes_max:
             return Refused(refusals.BODY_TOO_LARGE, settings.body_bytes_max, position)
         if size > settings.bytes_max > 0:
@@ -170,7 +176,9 @@ def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue]
 
 
 def _create(work: UnitOfWork, operation: UploadWorkflow, queue: Queue) -> OpenWorkflow:
-    number, size, steps = queue_number(work), 1 + operation.nodes[0].descendants, [0] * len(NodeState)
+    number = queue_number(work)
+    size = 1 + operation.nodes[0].descendants
+    steps = [0] * len(NodeState)
     if (catalog := find_catalog(work.state, queue.name)) is None:
         catalog = Catalog(number, queue.owner)
         work.state.put(catalog_key(queue.name), records.encode(catalog))

@@ -46,7 +46,8 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
 
 def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
     """Describe the work that has become due since the restore point."""
-    queues, passed = list(client.pages("/v1/queues", "queue", returns=QueueOut)), now - restored_to
+    queues = list(client.pages("/v1/queues", "queue", returns=QueueOut))
+    passed = now - restored_to
     yield (
         f"The {passed / timedelta(days=1):.1f} days since the restore point count: leases and delays that are due will "
         "end, and messages that are past their own ttl_ms will expire."

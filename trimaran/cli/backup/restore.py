@@ -88,7 +88,8 @@ def restore(
     if config is None and data is None:
         raise UsageError("give the node's --config, or --data for a single node")
     settings = load_config(config, data, raft, storage_key)
-    peers, ports = dict(settings.members), offered_ports(settings, shard_ports or [])
+    peers = dict(settings.members)
+    ports = offered_ports(settings, shard_ports or [])
     with reported(), _interrupted_by_sigterm():
         keys = read_keys(settings.storage_key)
         restoring.check_empty(settings.data)
@@ -109,7 +110,8 @@ def restore(
             restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines(), keys=keys
         )
     _check_seal_key(seal_key(settings), access_keys)
-    point, others = restoration.point, sorted(peers.keys() - {settings.node})
+    point = restoration.point
+    others = sorted(peers.keys() - {settings.node})
     if json:
         facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
         shards = [{"shard": shard, "ports": ports} for shard, ports in restoration.places.items()]
@@ -172,7 +174,8 @@ def _from_id(
     parts = _RESTORE_ID.fullmatch(text)
     if parts is None:
         raise UsageError("--restore-id is not an id: copy it from the output of the first node's restore")
-    number, began_ms = int(parts[1]), int(parts[2])
+    number = int(parts[1])
+    began_ms = int(parts[2])
     candidates = [catalog for catalog, numbers in catalogs.items() if number in numbers]
     if not candidates:
         raise CommandError(f"the destination has no point {number}: use the destination of the first node's restore")

@@ -82,7 +82,8 @@ def run(
         raise UsageError("--follow needs --every, the interval between the snapshots that the log builds on")
     if every is not None and not EVERY_MS[0] <= every <= EVERY_MS[1]:
         raise UsageError("--every must be between 1s and 366d")
-    plan, progress = BackupPlan(every or 0, keep, follow), ProgressLines()
+    plan = BackupPlan(every or 0, keep, follow)
+    progress = ProgressLines()
 
     def on_snapshot(point: Point) -> None:
         progress.reset()
@@ -95,7 +96,8 @@ def run(
     settings = load_config(config, data)
     check_space = protecting(settings.data, settings.disk_reserve_bytes)
     with reported():
-        target, codec = open_destination(destination, check_space), open_codec(key, plain)
+        target = open_destination(destination, check_space)
+        codec = open_codec(key, plain)
 
         def work(feed: Feed) -> None:
             writer = Writer(feed, target, codec, plan, listener, check_space)
@@ -124,7 +126,9 @@ def _connect(config: Config) -> BackupConnection:
 
 async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
     """Run `work` in a thread while this loop serves its connections. Return False if a signal stopped it."""
-    connection, loop, result = _connect(config), asyncio.get_running_loop(), Future[bool]()
+    connection = _connect(config)
+    loop = asyncio.get_running_loop()
+    result = Future[bool]()
 
     def in_thread() -> None:
         os.nice(NICENESS)  # on Linux, only this thread and those that it starts

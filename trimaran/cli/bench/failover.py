@@ -98,7 +98,8 @@ def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[Loca
     import uvloop
 
     async def work() -> Findings:
-        nodes, task = local_cluster(NODES, data, http_port), asyncio.current_task()
+        nodes = local_cluster(NODES, data, http_port)
+        task = asyncio.current_task()
         assert task is not None
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
         try:

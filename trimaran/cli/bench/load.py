@@ -69,7 +69,8 @@ def load(
 
     Exit code 1: the check failed, or a request was rejected.
     """
-    client, queue = Client(url), f"bench-{secrets.token_hex(4)}"
+    client = Client(url)
+    queue = f"bench-{secrets.token_hex(4)}"
     plan = LoadPlan(
         urls=client.urls,
         queue=queue,

@@ -63,7 +63,8 @@ def sqs(
 
     Exit code 1: a request was rejected, or a message was lost or duplicated. Duplicates from moto are tolerated.
     """
-    client, queue = Client(url), f"bench-{secrets.token_hex(4)}"
+    client = Client(url)
+    queue = f"bench-{secrets.token_hex(4)}"
     if moto and shutil.which("moto_server") is None:
         raise UsageError("moto_server is not on the path: pipx install 'moto[server]'")
     try:

@@ -47,7 +47,9 @@ class Progress:
     """Runs calls in parallel, and reports how many of `total` have succeeded."""
 
     def __init__(self, label: str, total: int) -> None:
-        self._label, self._total, self._reported_s = label, total, time.monotonic()
+        self._label = label
+        self._total = total
+        self._reported_s = time.monotonic()
         self.done = 0
 
     def run(self, function: Callable[[_T], _R], items: Collection[_T]) -> list[_R]:

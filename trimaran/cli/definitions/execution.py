@@ -25,7 +25,8 @@ _OUTDATED = {
 
 def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
     """Make the changes, and add the signing secrets that nodes generate to `secrets`. Raises `CommandError`."""
-    progress, stage = Progress("changes made", len(plan.changes)), partial(_stage, plan)
+    progress = Progress("changes made", len(plan.changes))
+    stage = partial(_stage, plan)
     try:
         for _, changes in groupby(sorted(plan.changes, key=stage), stage):
             progress.run(partial(_make, client, secrets), list(changes))
@@ -43,7 +44,8 @@ def _stage(plan: Plan, change: Change) -> tuple[int, int, int]:
     """
     resource = change.resource
     if resource.kind == "quota":
-        old, new = plan.state.definitions.get(resource, {}), plan.final.get(resource, {})
+        old = plan.state.definitions.get(resource, {})
+        new = plan.final.get(resource, {})
         is_raised = any(name not in new or new[name] > limit for name, limit in old.items())
         return 0 if is_raised else 3, 0, 0
     if change.action == "delete":

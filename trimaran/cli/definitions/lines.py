@@ -38,12 +38,15 @@ class KeyLines:
 
 
 def _statements(text: str) -> Iterator[tuple[int, str]]:
-    line, start, depth = 1, 0, 0
+    line = 1
+    start = 0
+    depth = 0
     for token in _TOKEN.finditer(text):
         depth += (token[0] in "[{") - (token[0] in "]}")
         if token[0] == "\n" and not depth:
             yield line, text[start : token.end()]
-            line, start = line + text.count("\n", start, token.end()), token.end()
+            line = line + text.count("\n", start, token.end())
+            start = token.end()
 
 
 def _paths(value: object) -> Iterator[KeyPath]:

@@ -24,7 +24,9 @@ def loss_without_target(queue: QueueOut) -> Loss | None:
 
 def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter_queue: Fields | None) -> Loss | None:
     """Return the loss if the queue gets the `changed` settings, and the dead-letter queue with this definition."""
-    old, new, stored = queue["settings"], queue["settings"] | changed, _stored(queue)
+    old = queue["settings"]
+    new = queue["settings"] | changed
+    stored = _stored(queue)
     causes: dict[str, int] = {}
     may_be_full = dead_letter_queue is None or dead_letter_queue.keys() & {"messages_max", "bytes_max"}
     drops_expired = new["on_expiry"] == "drop" or may_be_full
@@ -50,7 +52,8 @@ def _stored(queue: QueueOut) -> int:
 
 def _count_older(client: Client, queue: QueueOut, age_ms: int) -> int:
     """Count the ids from the first to the last message of that age. Ids rise with time, so a bisection finds them."""
-    cutoff_s, path = time.time() - age_ms / 1000, path_of("queue", queue["queue"], "messages")
+    cutoff_s = time.time() - age_ms / 1000
+    path = path_of("queue", queue["queue"], "messages")
 
     def next_old_id(after: int) -> int:
         page = client.request("GET", f"{path}?after={after}&limit=1", returns=PageOut)["messages"]
@@ -58,7 +61,8 @@ def _count_older(client: Client, queue: QueueOut, age_ms: int) -> int:
 
     if not (first := next_old_id(0)):
         return 0
-    low, high = first, queue["last_id"]
+    low = first
+    high = queue["last_id"]
     while low < high:
         middle = (low + high) // 2
         low, high = (found, high) if (found := next_old_id(middle)) else (low, middle)

@@ -29,7 +29,9 @@ class Plan:
         """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`."""
         if prune and not file.resources and file.scope == ["*"]:  # as a failed export leaves it
             raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
-        self._client, self.file, self.state = client, file, ClusterState(client)
+        self._client = client
+        self.file = file
+        self.state = ClusterState(client)
         unwanted = self.state.managed(file.scope).keys() - file.resources.keys()
         deleted, self.extra = (unwanted, set()) if prune else (set(), unwanted)
         self.final = {each: fields for each, fields in self.state.definitions.items() if each not in deleted}
@@ -82,8 +84,10 @@ class Plan:
         return Change("update", resource, [Request("PUT", body)], diff_lines(old, new, names))
 
     def _queue_update(self, resource: Resource, names: list[str], lines: list[str]) -> Change:
-        queue, new = self.state.queues[resource.name], DEFAULTS["queue"] | self.final[resource]
-        settings, changed = queue["settings"], {name: new[name] for name in names}
+        queue = self.state.queues[resource.name]
+        new = DEFAULTS["queue"] | self.final[resource]
+        settings = queue["settings"]
+        changed = {name: new[name] for name in names}
         if changed.keys() & {"attempts_max", "tags"}:
             changed |= _attempts_and_tags(AttemptLimits.of(settings), new)
         # The loss also depends on settings that stay, so all must be as they were read.
@@ -117,7 +121,8 @@ class Plan:
 
 def _attempts_and_tags(current: AttemptLimits, new: Fields) -> Fields:
     """Return both settings, so that an `attempts_max` which task workers have raised stays raised."""
-    attempts, highest = new["attempts_max"], current.highest
+    attempts = new["attempts_max"]
+    highest = current.highest
     if current.default < highest and 0 < attempts < highest:
         return {"attempts_max": highest, "tags": new["tags"] | {DEFAULT_ATTEMPTS_TAG: f"{attempts} of {highest}"}}
     return {"attempts_max": attempts, "tags": new["tags"]}
@@ -125,10 +130,12 @@ def _attempts_and_tags(current: AttemptLimits, new: Fields) -> Fields:
 
 def _as_invalid(resource: Resource, body: Fields, problem: Fields) -> InvalidError:
     """Express a node's refusal in the file's terms."""
-    field, remedy = problem.get("field", ""), problem.get("remedy", "")
+    field = problem.get("field", "")
+    remedy = problem.get("remedy", "")
     detail = problem.get("detail", "").removeprefix(f"{field}: ").rstrip(".")
     if field.endswith("_ms") and "limit" in problem:
-        detail, remedy = f"{detail} (in milliseconds)", ""
+        detail = f"{detail} (in milliseconds)"
+        remedy = ""
     field = field.replace("[...]", "").replace("$.labels", "$.sns")
     keys = [key.removesuffix("_ms") for key in re.findall(r"[./]([^./\[]+)", field)]
     if problem.get("type", "").endswith(":different-shards"):

@@ -44,9 +44,11 @@ def plan_target(
     """Return the change of a target, if it needs one. An unset variable keeps its value. Raises `InvalidError`."""
     if "url" not in new:
         raise InvalidError(resource.table, 'a push target needs a URL: add url = "https://app.example/hook"')
-    before, headers = old or {}, new.get("headers", {})
+    before = old or {}
+    headers = new.get("headers", {})
     body = _resolved(DEFAULTS["push"] | new) | {"headers": _resolved(headers)}
-    differences, old_headers = check(body)["differences"], before.get("headers", {})
+    differences = check(body)["differences"]
+    old_headers = before.get("headers", {})
     added = [name for name in headers if name not in old_headers or f"headers.{name}" in differences]
     removed = [name for name in old_headers if name not in headers]
     if old is None:

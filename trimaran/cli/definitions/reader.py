@@ -82,7 +82,8 @@ class DefinitionsFile:
         except RecursionError:
             raise UsageError(f"{self.name} is nested too deeply: use fewer levels of tables and arrays") from None
         except (ValueError, ArithmeticError) as error:
-            lines, position = self._text.split("\n"), re.search(r"at line (\d+)", str(error))
+            lines = self._text.split("\n")
+            position = re.search(r"at line (\d+)", str(error))
             line = int(position[1]) if position else len(lines)
             hints = [hint for pattern, hint in _SYNTAX_HINTS.items() if re.search(pattern, lines[line - 1])]
             cause = ". ".join((printable(str(error)), *hints[:1]))
@@ -103,7 +104,8 @@ class DefinitionsFile:
         return {}
 
     def _read(self, resource: Resource, value: object) -> None:
-        path, table = resource.table, self._table(resource.table, value)
+        path = resource.table
+        table = self._table(resource.table, value)
         if error := self._name_error(resource, table):
             self._errors.append(error)
             return
@@ -118,7 +120,8 @@ class DefinitionsFile:
     def _name_error(self, resource: Resource, table: Fields) -> InvalidError | None:
         if resource.kind == "push":
             return None
-        path, (is_valid, remedy) = resource.table, _NAMES[resource.kind]
+        path = resource.table
+        (is_valid, remedy) = _NAMES[resource.kind]
         if not is_valid(path[-1]):
             return InvalidError(path, f"this is not a valid name. {remedy}")
         if isinstance(table.get("fifo"), dict):
@@ -132,7 +135,8 @@ class DefinitionsFile:
         fields: Fields = {}
         for key, value in table.items():
             spelling = key.replace("-", "_")
-            name, place = spelling if spelling in defaults else f"{spelling}_ms", (*path, key)
+            name = spelling if spelling in defaults else f"{spelling}_ms"
+            place = (*path, key)
             if name not in defaults:
                 is_scope = key == "scope"
                 cause = "scope must come before the first table" if is_scope else unknown_key(spelling, defaults)

@@ -100,7 +100,8 @@ class ClusterState:
 
     def _add_push_targets(self) -> None:
         for each in self._list("/v1/push-targets", "queue"):
-            resource, queue = Resource("push", each["queue"]), Resource("queue", each["queue"])
+            resource = Resource("push", each["queue"])
+            queue = Resource("queue", each["queue"])
             if queue in self.definitions and not is_subscription_queue(queue.name):
                 self.definitions[resource] = exported_target(each)
                 self.unreadable |= set() if each["url"] else {resource}

@@ -32,7 +32,8 @@ class Connection(asyncio.Protocol):
     """
 
     def __init__(self, host: str) -> None:
-        self._host, key = host, authorization()
+        self._host = host
+        key = authorization()
         self._key = "" if key is None else f"Authorization: {key}\r\n"
         self._received = bytearray()
         self._waiting: asyncio.Future[Response] | None = None

@@ -116,7 +116,9 @@ class Failover:
         self, nodes: list[LocalNode], *, planned: bool, workers: int, body_bytes: int, fault: Fault = "killed"
     ) -> None:
         self._nodes = {node.name: node for node in nodes}
-        self._planned, self._workers, self._body_bytes = planned, workers, body_bytes
+        self._planned = planned
+        self._workers = workers
+        self._body_bytes = body_bytes
         self._fault = None if planned else fault
         self._keeps_connections = self._fault in ("frozen", "vanished")
         self._ledger = Ledger()
@@ -140,7 +142,8 @@ class Failover:
         await self._drain()
         ledger = self._ledger
         lost = len(ledger.accepted - ledger.received.keys())
-        requests, failures = dict(ledger.requests), dict(ledger.failures)
+        requests = dict(ledger.requests)
+        failures = dict(ledger.failures)
         return Findings(
             self._planned, measured, requests, failures, len(ledger.accepted), lost, ledger.doubled, self._fault
         )
@@ -148,7 +151,8 @@ class Failover:
     async def _round(self, victim: str) -> Round:
         doomed = self._nodes[victim]
         survivors = [node for node in self._nodes.values() if node is not doomed]
-        urls, acknowledged_s = [node.url for node in survivors], self._ledger.acknowledged_s
+        urls = [node.url for node in survivors]
+        acknowledged_s = self._ledger.acknowledged_s
         acknowledged_s.clear()
         load = Load(self._ledger, urls, self._workers, self._body_bytes)
         own = Load(
@@ -160,7 +164,8 @@ class Failover:
         await asyncio.sleep(SETTLE_S + (Tuning().election_max_s if self._keeps_connections else 0))
         logs = {node.name: node.log.stat().st_size for node in self._nodes.values()}
 
-        at_s, began_s = time.time(), time.perf_counter()
+        at_s = time.time()
+        began_s = time.perf_counter()
         assert doomed.process is not None
         with self._take_down(doomed.process.pid):
             answered_s = await asyncio.gather(*(self._probe(connection) for connection in fresh))

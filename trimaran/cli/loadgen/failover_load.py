@@ -17,7 +17,8 @@ from trimaran.cli.loadgen.connection import Connection, Response
 
 WAIT_MS = 1000
 """Duration of the long polls on the empty queue. It is long enough that some are waiting at every kill."""
-QUEUE, EMPTY = "failover", "failover-empty"
+QUEUE = "failover"
+EMPTY = "failover-empty"
 RETRY_S = 0.02
 
 
@@ -32,8 +33,10 @@ class Load:
         kinds = (self._send, self._consume, self._send_keyed, self._read, self._send, self._wait)
         if leaves:
             kinds = (self._send, self._wait, self._send_keyed, self._read, self._send, self._wait)
-        self._ledger, self._fill = ledger, "x" * max(0, body_bytes - 16)
-        self._stopping, self._leaves = False, leaves
+        self._ledger = ledger
+        self._fill = "x" * max(0, body_bytes - 16)
+        self._stopping = False
+        self._leaves = leaves
         self._tasks = [
             asyncio.create_task(self._work(url, kind))
             for kind, url in zip(itertools.islice(itertools.cycle(kinds), workers), itertools.cycle(urls), strict=False)
@@ -120,7 +123,8 @@ class Ledger:
         received: ReceivedOut = {"messages": []} if response is None else msgspec.json.decode(response.content)
         messages = received["messages"]
         for message in messages:
-            number, message_id = int(message["body"][:16], 16), message["message_id"]
+            number = int(message["body"][:16], 16)
+            message_id = message["message_id"]
             self.doubled += self.received.setdefault(number, message_id) != message_id
         if messages:
             content = msgspec.json.encode({"receipts": [message["receipt"] for message in messages]})

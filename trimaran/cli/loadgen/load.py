@@ -129,7 +129,8 @@ class Bodies:
 
     def __init__(self, plan: LoadPlan) -> None:
         self._count = 2 * plan.messages
-        source, size = random.Random(plan.seed), max(0, plan.body_bytes - NUMBER_BYTES)
+        source = random.Random(plan.seed)
+        size = max(0, plan.body_bytes - NUMBER_BYTES)
         raw = [source.randbytes(size) for _ in range(TAILS)]
         self._tails = raw if plan.format == "msgpack" else [base64.b64encode(tail)[:size] for tail in raw]
 
@@ -308,7 +309,8 @@ class Bench:
                 connection = await self._connection(slot, attempt)
                 response = await connection.request("POST", path, content, self._kind)
             except (OSError, TimeoutError) as error:
-                trouble, self._open[slot] = str(error), None
+                trouble = str(error)
+                self._open[slot] = None
             else:
                 run.requests += 1
                 if response.status < 300:

@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
+_SO_ATTACH_FILTER = 26
+_SO_DETACH_FILTER = 27
 _SYS_PIDFD_GETFD = 438
 _DISCARD = struct.pack("HBBI", 0x06, 0, 0, 0)
 """The BPF program `ret #0`."""

@@ -20,7 +20,8 @@ from trimaran.cli.loadgen.load import BenchError, Latency
 
 BATCH = 10
 """Messages in a batch: the maximum that SQS allows."""
-_JSON, _AWS_JSON = "application/json", "application/x-amz-json-1.0"
+_JSON = "application/json"
+_AWS_JSON = "application/x-amz-json-1.0"
 _SIGNED = (
     "AWS4-HMAC-SHA256 Credential=bench/20260101/us-east-1/sqs/aws4_request, SignedHeaders=host, Signature=" + "0" * 64
 )
@@ -71,10 +72,13 @@ class Api(Protocol):
 class Native:
     """The native API, in JSON."""
 
-    name, kind, exact = "native", _JSON, True
+    name = "native"
+    kind = _JSON
+    exact = True
 
     def __init__(self, urls: list[str], queue: str) -> None:
-        self.urls, self._path = urls, f"/v1/queues/{queue}"
+        self.urls = urls
+        self._path = f"/v1/queues/{queue}"
 
     def send(self, bodies: list[str]) -> Request:
         """Build a request that sends the bodies."""
@@ -101,7 +105,10 @@ class Sqs:
     kind = _AWS_JSON
 
     def __init__(self, name: str, urls: list[str], queue_url: str, *, exact: bool = True) -> None:
-        self.name, self.urls, self.exact, self._queue_url = name, urls, exact, queue_url
+        self.name = name
+        self.urls = urls
+        self.exact = exact
+        self._queue_url = queue_url
 
     def ask(self, action: str, **params: Any) -> Request:
         """Build a request for an action."""
@@ -148,7 +155,9 @@ class _Measured:
     """Sums over all rounds of one workload through one API."""
 
     def __init__(self) -> None:
-        self.messages, self.requests, self.seconds = 0, 0, 0.0
+        self.messages = 0
+        self.requests = 0
+        self.seconds = 0.0
         self.took_s = array("d")
 
     def figure(self, face: str, workload: str) -> Figure:
@@ -194,7 +203,10 @@ class _Run:
     """One round: all messages are sent and received once, through one API."""
 
     def __init__(self, face: Api, messages: int, batch: int, connections: int, body_bytes: int) -> None:
-        self._face, self._messages, self._batch, self._connections = face, messages, batch, connections
+        self._face = face
+        self._messages = messages
+        self._batch = batch
+        self._connections = connections
         self._tail = "x" * max(0, body_bytes - 8)
         self._numbers = iter(range(0, messages, batch))
         self._received: Counter[str] = Counter()

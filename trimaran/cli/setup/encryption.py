@@ -55,7 +55,8 @@ def new_key(file: KeyFile, /, *, json: Json = False) -> int:
     ```
     """
     with _file_errors(file):
-        key, older = StorageKey(), read_keys(file) if os.path.lexists(file) else []
+        key = StorageKey()
+        older = read_keys(file) if os.path.lexists(file) else []
         write_keys(file, [key, *older])
     if json:
         print_json({"key_id": key.id, "older_key_ids": [each.id for each in older]})
@@ -122,7 +123,8 @@ def remove_old_keys(file: KeyFile, /, *, url: Url = DEFAULT_URL, json: Json = Fa
 
 
 def _fetch(url: str) -> EncryptionOut:
-    client, deadline_s = Client(url), time.monotonic() + FIRST_REPORT_S
+    client = Client(url)
+    deadline_s = time.monotonic() + FIRST_REPORT_S
     while True:
         found = client.request("GET", "/v1/cluster/encryption", returns=EncryptionOut)
         if time.monotonic() > deadline_s or all(each["state"] != "unknown" for each in found["nodes"]):

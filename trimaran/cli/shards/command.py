@@ -262,7 +262,8 @@ def cancel(
     trimaran shards cancel
     ```
     """
-    client, say = Client(url), print_stderr if json else print_line
+    client = Client(url)
+    say = print_stderr if json else print_line
     change = client.request("GET", CHANGE_PATH, returns=ShardChangeOut)
     if if_version not in (None, change["version"]):
         raise CommandError(

@@ -114,7 +114,8 @@ def plan_lines(plan: PlanOut) -> Iterator[str]:
 
 
 def _effect(step: PlannedTask) -> str:
-    load, parts = step["load"], []
+    load = step["load"]
+    parts = []
     if step["task"]["kind"] == "split":
         by_kind = {"queue": load["queues"], "topic": load["topics"], "schedule": load["schedules"]}
         counts = [_count(count, kind) for kind, count in by_kind.items() if count]

@@ -61,16 +61,21 @@ class _ProgressLines:
     """Prints each task when it begins, and then how far it has come."""
 
     def __init__(self, poller: Poller, steps: int) -> None:
-        self._poller, self._steps, self._task, self._state = poller, steps, "", ""
+        self._poller = poller
+        self._steps = steps
+        self._task = ""
+        self._state = ""
 
     def show(self, change: ShardChangeOut) -> None:
-        current, planned = change["current"], change["planned"]
+        current = change["current"]
+        planned = change["planned"]
         remaining = len(planned) + bool(current)
         self._steps = max(self._steps, remaining)
         task = describe_task(current["task"] if current else planned[0])
         state = describe_phase(current) if current else "waiting to begin"
         if task != self._task:
-            self._task, self._state = task, state if change["failure"] else ""
+            self._task = task
+            self._state = state if change["failure"] else ""
             # A plan that has stopped has no remaining tasks from which to count.
             position = f"[{state}]" if change["failure"] else f"[{self._steps - remaining + 1}/{self._steps}]"
             self._poller.report(f"{position} {task}", after_s=0)

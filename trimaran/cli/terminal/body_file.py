@@ -27,7 +27,9 @@ class BodyFile:
 
     def __init__(self, file: Path, encoding: str, first_line: int) -> None:
         """Read and decode the file, and warn about probable mistakes. Raises `UsageError`."""
-        self.name, self.first_line, self._is_binary = file_name(file), first_line, encoding == "binary"
+        self.name = file_name(file)
+        self.first_line = first_line
+        self._is_binary = encoding == "binary"
         self._data = read_file(file)
         if not self._is_binary:
             self._decode(encoding)

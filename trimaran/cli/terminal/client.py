@@ -120,7 +120,8 @@ class Client:
     def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:
         """Fetch all pages of a list, whose entries have the type `returns`. `key` is the field that names an entry."""
         found: list[_R] = []
-        after, collection = "", path.rpartition("/")[2].replace("-", "_")
+        after = ""
+        collection = path.rpartition("/")[2].replace("-", "_")
         while page := self.request("GET", f"{path}?after={quote(after, safe='')}", returns=dict)[collection]:
             found += page
             after = page[-1][key]

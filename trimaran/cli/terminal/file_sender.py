@@ -34,9 +34,14 @@ class FileSender:
     """One run of `send --file`. `options` apply to every message."""
 
     def __init__(self, url: str, queue: str, file: BodyFile, options: dict[str, Any], *, json: bool) -> None:
-        self._url, self._queue, self._file, self._options, self._json = url, queue, file, options, json
+        self._url = url
+        self._queue = queue
+        self._file = file
+        self._options = options
+        self._json = json
         self._count = sum(1 for _ in file)
-        self._progress, self._in_flight = _Progress(), list[Line]()
+        self._progress = _Progress()
+        self._in_flight = list[Line]()
         self._may_split = False
         """Whether a batch that does not fit is halved. Otherwise a queue smaller than a batch would take nothing."""
 
@@ -67,7 +72,9 @@ class FileSender:
 
     def _check(self, info: QueueOut) -> None:
         """Raise `CommandError` if the queue would refuse a line, or keep only the first."""
-        settings, options, name = info["settings"], self._options, self._file.name
+        settings = info["settings"]
+        options = self._options
+        name = self._file.name
         is_one_id = options.get("dedup_id") and settings["dedup_window_ms"]
         if self._count > 1 and (is_one_id or ("key" in options and "unique" in options)):
             flag = "--dedup-id" if is_one_id else "--unique"
@@ -93,11 +100,13 @@ class FileSender:
 
     def _batches(self) -> Iterator[list[Line]]:
         batch: list[Line] = []
-        size, option_bytes = 0, len(str(self._options))
+        size = 0
+        option_bytes = len(str(self._options))
         for line in self._file:
             if batch and (len(batch) == BATCH_MESSAGES_MAX or size + len(line.body) > BATCH_BYTES_MAX):
                 yield batch
-                batch, size = [], 0
+                batch = []
+                size = 0
             batch.append(line)
             size += len(line.body) + option_bytes
         yield batch
@@ -113,7 +122,8 @@ class FileSender:
             self._send(client, batch[: len(batch) // 2])
             self._send(client, batch[len(batch) // 2 :])
             return
-        before, duplicates = self._progress, sum("duplicate" in each for each in response["messages"])
+        before = self._progress
+        duplicates = sum("duplicate" in each for each in response["messages"])
         stored = before.stored + len(batch) - duplicates
         self._progress = _Progress(stored, before.duplicates + duplicates, batch[-1].number)
         if self._json:
@@ -130,10 +140,12 @@ class FileSender:
 
     def _report(self, *, is_unknown: bool = False) -> str:
         """Say which lines were stored, and how to send the others."""
-        last, batch = self._progress.last_line, self._in_flight
+        last = self._progress.last_line
+        batch = self._in_flight
         done = f"Up to line {last} of {self._file.name}: {self._summary()}.\n" if last else ""
         if is_unknown and batch and batch[0].number > last:
-            first, end = batch[0].number, batch[-1].number
+            first = batch[0].number
+            end = batch[-1].number
             return (
                 f"{done}Lines {first} to {end} were not confirmed: either all of them were stored, or none.\n"
                 f"To continue, repeat the command with --from-line {first}, which may duplicate them, "

@@ -25,8 +25,12 @@ class Poller:
 
     def __init__(self, client: Client, remedy: str, timeout_s: float = inf, *, outage_s: float = OUTAGE_S) -> None:
         """`remedy` tells the user what to do if no node responds for `outage_s`, or until `timeout_s` has passed."""
-        self._client, self._remedy, self._timeout_s, self._outage_s = client, remedy, timeout_s, outage_s
-        self._began_s, self._reported_s = time.monotonic(), 0.0
+        self._client = client
+        self._remedy = remedy
+        self._timeout_s = timeout_s
+        self._outage_s = outage_s
+        self._began_s = time.monotonic()
+        self._reported_s = 0.0
         self.has_failed = False
         """Whether any request was left without a response."""
 
@@ -44,12 +48,14 @@ class Poller:
         self, method: str, path: str, *content: Any, returns: type[_R], is_abandoned: Callable[[], bool] = lambda: False
     ) -> Iterator[_R]:
         """Repeat a request until `is_abandoned`, and yield each response. Raises `Refused` and `Unavailable`."""
-        outage_began_s, outage_reported_s = inf, -inf
+        outage_began_s = inf
+        outage_reported_s = -inf
         while not is_abandoned():
             try:
                 response = self._client.request(method, path, *content, returns=returns)
             except Unavailable as error:
-                now_s, self.has_failed = self.elapsed_s, True
+                now_s = self.elapsed_s
+                self.has_failed = True
                 outage_began_s = min(outage_began_s, now_s)
                 if self.is_late or now_s - outage_began_s > self._outage_s:
                     raise Unavailable(f"{error}\n{self._remedy}") from error
@@ -57,7 +63,8 @@ class Poller:
                     outage_reported_s = now_s
                     print_stderr(printable(f"waiting for the cluster to respond: {'; '.join(str(error).splitlines())}"))
             else:
-                outage_began_s, outage_reported_s = inf, -inf
+                outage_began_s = inf
+                outage_reported_s = -inf
                 yield response
             time.sleep(POLL_S)
 

@@ -27,7 +27,8 @@ def authorization() -> str | None:
 
 def saved_key() -> str | None:
     """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
-    text, source = os.environ.get(VARIABLE, "").strip(), VARIABLE
+    text = os.environ.get(VARIABLE, "").strip()
+    source = VARIABLE
     if not text:
         source = str(key_file())
         try:

@@ -53,7 +53,9 @@ def top(
     """
     if every < EVERY_MS_MIN:
         raise UsageError(f"--every {every}ms is too short: give at least {EVERY_MS_MIN}ms")
-    readings, view, console = Readings(partial(Client(url).request, "GET")), View(part, sort), Console()
+    readings = Readings(partial(Client(url).request, "GET"))
+    view = View(part, sort)
+    console = Console()
     readings.read()
     has_screen = os.name == "posix" and sys.stdin.isatty() and sys.stdout.isatty() and not console.is_dumb_terminal
     if has_screen and not once:
@@ -69,7 +71,9 @@ class _Reader(threading.Thread):
 
     def __init__(self, readings: Readings, every_s: float) -> None:
         super().__init__(daemon=True)
-        self._readings, self._every_s, self._error = readings, every_s, ""
+        self._readings = readings
+        self._every_s = every_s
+        self._error = ""
 
     def run(self) -> None:
         while True:

@@ -54,7 +54,8 @@ class Readings:
 
     def __init__(self, get: Callable[[str], Any], monotonic: Callable[[], float] = time.monotonic) -> None:
         """`get(path)` returns a node's response."""
-        self._get, self._monotonic = get, monotonic
+        self._get = get
+        self._monotonic = monotonic
         self.rows: list[Row] = []
         self._counters: dict[tuple[str, str], deque[_Counters]] = {}
         """Keyed by name and creation time, because a recreated queue counts from 0."""
@@ -74,11 +75,15 @@ class Readings:
         """Read the status and the problems, and the queues if they are due or `force` is set. Errors of `get`
         propagate.
         """
-        self.cluster, self.problems = self._request("/v1/cluster", Status), self._request("/v1/problems", ProblemsOut)
+        cluster = self._request("/v1/cluster", Status)
+        self.problems = self._request("/v1/problems", ProblemsOut)
+        self.cluster = cluster
         began_s = self._monotonic()
         if began_s < self._due_s and not force:
             return
-        rows, counters, pages_s = [], {}, list[float]()
+        rows = []
+        counters = {}
+        pages_s = list[float]()
         for queue in self._queues(pages_s):
             which = queue["queue"], queue["created"]
             past = counters[which] = self._counters.get(which) or deque()
@@ -88,7 +93,9 @@ class Readings:
             while len(past) > 2 and self._responded_s - past[1].at_s >= WINDOW_S:
                 past.popleft()
             rows.append(_row(queue, past[0], past[-1]))
-        self.rows, self._counters, self._rows_s = rows, counters, self._monotonic()
+        self.rows = rows
+        self._counters = counters
+        self._rows_s = self._monotonic()
         # exclude the slowest page, which may have waited for a hung node
         self._due_s = began_s + PAUSE_FACTOR * (sum(pages_s) - max(pages_s))
 
@@ -118,7 +125,8 @@ def age_s(timestamp: str) -> float:
 def _row(queue: QueueOut, then: _Counters, now: _Counters) -> Row:
     oldest_s = age_s(queue["oldest"]) if queue["oldest"] else None
     row = Row(queue["queue"], queue["ready"], queue["leased"], queue["delayed"], queue["dead"], oldest_s)
-    seconds, shrunk = now.at_s - then.at_s, then.backlog - now.backlog
+    seconds = now.at_s - then.at_s
+    shrunk = then.backlog - now.backlog
     # counters can go back when a lagging node responds
     if not seconds or now.sent < then.sent or now.acked < then.acked:
         return row

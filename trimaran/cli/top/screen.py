@@ -70,15 +70,20 @@ def _nodes(cluster: Status) -> Text:
     parts = []
     for node in cluster["nodes"]:
         if not node["reachable"]:
-            state, style = "unreachable", "bold red"
+            state = "unreachable"
+            style = "bold red"
         elif leader is None:
-            state, style = "has no leader", "yellow"
+            state = "has no leader"
+            style = "yellow"
         elif node["trouble"]:
-            state, style = "not ready", "yellow"
+            state = "not ready"
+            style = "yellow"
         elif node["name"] == leader:
-            state, style = "leads", "bold"
+            state = "leads"
+            style = "bold"
         else:
-            state, style = "follows" if node["role"] == "voter" else "learns", ""
+            state = "follows" if node["role"] == "voter" else "learns"
+            style = ""
         parts.append(line(f"{node['name']} {state}", style))
     return Text("   ").join([*parts, line(f"(as {cluster['node']} sees it)", "dim")])
 

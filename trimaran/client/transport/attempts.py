@@ -19,7 +19,8 @@ CONNECT_TIMEOUT_S = 2.0
 """A node that does not accept a connection within this time is treated as down."""
 RESPONSE_TIMEOUT_S = 15.0
 """Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
-JSON, MSGPACK = "application/json", "application/msgpack"
+JSON = "application/json"
+MSGPACK = "application/msgpack"
 _HOSTNAME_MISMATCH = (62, 64)
 """OpenSSL's verification codes for a host name mismatch and an IP address mismatch."""
 
@@ -57,7 +58,10 @@ class RetryableError(Exception):
             rejection: The error to raise if this was the last attempt.
         """
         super().__init__(detail.rstrip("."))
-        self.is_unknown, self.is_untrusted, self.pause_s, self._rejection = is_unknown, is_untrusted, pause_s, rejection
+        self.is_unknown = is_unknown
+        self.is_untrusted = is_untrusted
+        self.pause_s = pause_s
+        self._rejection = rejection
 
     def final_error(
         self, failures: dict[str, str], retry_timeout_s: float, outcome: Literal["not_done", "unknown"]

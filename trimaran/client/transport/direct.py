@@ -34,9 +34,12 @@ class DirectConnection:
     """One keep-alive HTTP connection to the preferred node, used by one caller at a time."""
 
     def __init__(self, nodes: Nodes) -> None:
-        self._nodes, self._lock = nodes, native_lock()
+        self._nodes = nodes
+        self._lock = native_lock()
         self._socket: socket.socket | None = None
-        self._url, self._prefix, self._headers = "", "", ""
+        self._url = ""
+        self._prefix = ""
+        self._headers = ""
         self._owner: int | None = None
         """Under gevent, the thread that opened the socket, which no other thread can use."""
         self._used_s = 0.0
@@ -111,7 +114,8 @@ class DirectConnection:
     def _connect(self, url: str) -> socket.socket:
         self._disconnect()
         parts = urlsplit(url)
-        is_tls, host = parts.scheme == "https", parts.hostname
+        is_tls = parts.scheme == "https"
+        host = parts.hostname
         try:
             connection = socket.create_connection((host, parts.port or (443 if is_tls else 80)), CONNECT_TIMEOUT_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -122,7 +126,9 @@ class DirectConnection:
             raise RetryableError(
                 describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
             ) from error
-        self._socket, self._url, self._owner = connection, url, _owner()
+        self._socket = connection
+        self._url = url
+        self._owner = _owner()
         self._prefix = parts.path
         headers = {"Host": parts.netloc} | self._nodes.headers
         self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
@@ -149,7 +155,8 @@ def _read_response(connection: socket.socket) -> tuple[int, dict[str, str], byte
         data += _read_more(connection)
     first, *lines = data[:end].decode("latin-1").split("\r\n")
     fields = {name.lower(): value.strip() for name, _, value in [line.partition(":") for line in lines]}
-    status, length = first[9:12], fields.get("content-length", "")
+    status = first[9:12]
+    length = fields.get("content-length", "")
     is_encoded = "transfer-encoding" in fields or "content-encoding" in fields
     if is_encoded or not (first.startswith("HTTP/1.1 ") and status.isdecimal() and length.isdecimal()):
         raise _UnsupportedResponseError

@@ -30,7 +30,8 @@ class _Upload(aiohttp.Payload):
 
     def __init__(self, data: bytes, on_progress: Callable[[], None]) -> None:
         super().__init__(data)
-        self._size, self._on_progress = len(data), on_progress
+        self._size = len(data)
+        self._on_progress = on_progress
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
         return str(self._value, encoding, errors)

@@ -58,7 +58,8 @@ class Stream:
     """
 
     def __init__(self, url: str, http: aiohttp.ClientSession, on_node_failure: Callable[[], None]) -> None:
-        self.url, self._on_node_failure = url, on_node_failure
+        self.url = url
+        self._on_node_failure = on_node_failure
         self.is_open = False
         """Whether the stream takes new requests and subscriptions."""
         self.has_opened = False
@@ -70,7 +71,8 @@ class Stream:
         self.message_bytes_max = self._frames_max = 0
         self.missing_features = FEATURES
         self._heard_s = -math.inf
-        self._loop, self._ids = asyncio.get_running_loop(), count(1)
+        self._loop = asyncio.get_running_loop()
+        self._ids = count(1)
         self._requests: dict[int, asyncio.Future[Any]] = {}
         self._timers: dict[int, asyncio.TimerHandle] = {}
         self._subscriptions: dict[int, _Listener] = {}
@@ -78,7 +80,8 @@ class Stream:
         self._credits: list[bytes] = []
         """Credit frames, which are written after the others, so that a delivery sees the effect of the acks."""
         self._has_frames = asyncio.Event()
-        self._is_used, self._has_ended = True, False
+        self._is_used = True
+        self._has_ended = False
         self.task = asyncio.create_task(self._run(http))
         self.task.add_done_callback(lambda _: self._end())  # It may be cancelled before it starts.
 
@@ -89,7 +92,8 @@ class Stream:
         """
         if self._has_ended:
             raise StreamBrokenError
-        number, self._is_used = next(self._ids), True
+        number = next(self._ids)
+        self._is_used = True
         self._write(self._frames, (kind, number, *arguments))
         response = self._requests[number] = self._loop.create_future()
         self._timers[number] = self._loop.call_later(timeout_s, self._time_out, number, timeout_s)
@@ -175,7 +179,8 @@ class Stream:
             timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
             trace_configs=[redirects],
         )
-        socket, helpers = None, []
+        socket = None
+        helpers = []
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 socket = await self._connect(session)
@@ -264,13 +269,16 @@ class Stream:
             while True:
                 await self._has_frames.wait()
                 self._has_frames.clear()
-                frames, self._frames, self._credits = self._frames + self._credits, [], []
+                frames = self._frames + self._credits
+                self._frames = []
+                self._credits = []
                 start = size = 0
                 for index, frame in enumerate(frames):
                     size += len(frame)
                     if size > self.message_bytes_max or index - start == self._frames_max:
                         await socket.send_bytes(_array(frames[start:index]))
-                        start, size = index, len(frame)
+                        start = index
+                        size = len(frame)
                 await socket.send_bytes(_array(frames[start:]))
 
     async def _retire_when_idle(self) -> None:

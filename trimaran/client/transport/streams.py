@@ -47,7 +47,8 @@ class Streams:
     """Keeps one stream open, to the node that the client prefers. `on_node_failure` is called with a URL."""
 
     def __init__(self, http: aiohttp.ClientSession, on_node_failure: Callable[[str], None]) -> None:
-        self._http, self._on_node_failure = http, on_node_failure
+        self._http = http
+        self._on_node_failure = on_node_failure
         self._latest: dict[str, Stream] = {}
         """The most recent stream to each URL, in any state."""
         self._failed: set[str] = set()
@@ -70,7 +71,8 @@ class Streams:
         """Return an open stream to `url`, or None. It waits for the opening, unless the previous one failed."""
         if is_urgent and (latest := self._latest.get(url)) is not None and latest.reopen_s < math.inf:
             latest.reopen_s = -math.inf
-        stream, self._has_requested = self._stream(url), True
+        stream = self._stream(url)
+        self._has_requested = True
         if url not in self._failed:
             await stream.opening_done.wait()
         return stream if stream.is_open else None

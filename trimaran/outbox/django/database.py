@@ -19,7 +19,8 @@ class DjangoDatabase:
     """A `Database` with a connection of its own, so that it never joins a task's transaction."""
 
     def __init__(self, alias: str) -> None:
-        self.alias, self._lock = alias, RLock()
+        self.alias = alias
+        self._lock = RLock()
         self._connection = connection = connections.create_connection(alias)
         connection.inc_thread_sharing()
         self.dialect = check_dialect(connection.vendor)

@@ -18,8 +18,10 @@ FREE, HELD, RUNNING = range(3)
 SPARE_ROWS = 2048
 """Rows for prefetched messages and for acks in flight. A message that finds no row relies on its lease alone."""
 _ROW = struct.Struct("=BdIQI128p64p")
-_DEADLINE, _PID = struct.Struct("=d"), struct.Struct("=I")
-_DEADLINE_OFFSET, _PID_OFFSET = 1, 1 + _DEADLINE.size
+_DEADLINE = struct.Struct("=d")
+_PID = struct.Struct("=I")
+_DEADLINE_OFFSET = 1
+_PID_OFFSET = 1 + _DEADLINE.size
 
 
 class Entry(NamedTuple):
@@ -55,7 +57,8 @@ class Journal:
 
     def entries(self) -> list[Entry]:
         """Return the rows that are in use."""
-        memory, entries = self.memory, []
+        memory = self.memory
+        entries = []
         for row, state in enumerate(memory[:: _ROW.size].tobytes()):
             if state != FREE:
                 state, deadline_s, pid, message_id, attempt, queue, receipt = _ROW.unpack_from(memory, row * _ROW.size)

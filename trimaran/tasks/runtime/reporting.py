@@ -31,7 +31,8 @@ def log_attempt(execution: Execution, duration_s: float) -> None:
         level = logging.DEBUG
     if not log.isEnabledFor(level):
         return
-    message, error = execution.message, execution.error
+    message = execution.message
+    error = execution.error
     fields = {
         "task_name": execution.name,
         "job_id": message.id,

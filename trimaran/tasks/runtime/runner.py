@@ -27,7 +27,8 @@ class LocalRunner:
     """
 
     def __init__(self, app: App) -> None:
-        self._app, self._pid = app, os.getpid()
+        self._app = app
+        self._pid = os.getpid()
         self.threads = Threads()
         self.is_interrupting = False
         self.cancellable: set[AsyncMessage[str] | None] = set()
@@ -46,7 +47,8 @@ class LocalRunner:
 
         If `error` is given, the task has already run for `elapsed_s` in a process that could not report this failure.
         """
-        execution, started_s = Execution(self._app, message, self), time.monotonic() - elapsed_s
+        execution = Execution(self._app, message, self)
+        started_s = time.monotonic() - elapsed_s
         message.logs_failure = False
         try:
             await execution.run(error)

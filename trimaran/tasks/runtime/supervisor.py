@@ -57,9 +57,11 @@ class _Process:
     """The supervisor's record of a worker process. `heard_s` is the time of its last heartbeat."""
 
     def __init__(self, child: Child, journal: Journal) -> None:
-        self.child, self.journal = child, journal
+        self.child = child
+        self.journal = journal
         self.is_loaded = self.is_ready = self.is_leaving = self.has_stopped = False
-        self.heard_s, self.grace_end_s = -math.inf, math.inf
+        self.heard_s = -math.inf
+        self.grace_end_s = math.inf
         self.extended_s = -math.inf
         self.running = 0
         self.outbox_metrics = ""
@@ -71,7 +73,8 @@ class Supervisor:
     """Keeps `count` worker processes running until SIGTERM or SIGINT."""
 
     def __init__(self, options: WorkerOptions, count: int) -> None:
-        self._options, self._count = options, count
+        self._options = options
+        self._count = count
         self._processes: set[_Process] = set()
         self._slots: set[asyncio.Task[None]] = set()
         self._missing_slots = count
@@ -80,11 +83,13 @@ class Supervisor:
         self._extensions: set[asyncio.Task[None]] = set()
         self._turn: Any = RawValue("d")
         self._client: AsyncClient | None = None
-        self._stopping, self._source_changed = asyncio.Event(), asyncio.Event()
+        self._stopping = asyncio.Event()
+        self._source_changed = asyncio.Event()
         self._has_been_ready = self._was_interrupted = False
         self._error: Exception | None = None
         self._heard_s = time.monotonic()
-        self._stats, self._restarts = monitoring.Stats(), Counter[str]()
+        self._stats = monitoring.Stats()
+        self._restarts = Counter[str]()
 
     async def run(self) -> int:
         """Return the exit code, which is 1 if running tasks were interrupted.
@@ -133,7 +138,8 @@ class Supervisor:
         A process that leaves in an orderly way is replaced by a new slot while it finishes its tasks. If it crashes
         during that time, a temporary process finishes them.
         """
-        journal, is_temporary = Journal(self._options.concurrency), False
+        journal = Journal(self._options.concurrency)
+        is_temporary = False
         while not self._stopping.is_set():
             source_changed = self._source_changed
             process = _Process(Child(worker_process.main, self._options, journal, self._turn, is_temporary), journal)
@@ -182,7 +188,8 @@ class Supervisor:
                 case ("outbox", metrics):
                     process.outbox_metrics = metrics
                 case ("loaded", connection):
-                    process.is_loaded, process.heard_s = True, time.monotonic()
+                    process.is_loaded = True
+                    process.heard_s = time.monotonic()
                     if self._client is None or self._options.reload:
                         previous, self._client = self._client, AsyncClient(**connection)
                         if previous is not None:
@@ -205,7 +212,8 @@ class Supervisor:
 
     async def _recover(self, process: _Process, code: int) -> None:
         """Clean up after a process that has exited. Suspects stay in its journal."""
-        journal, entries = process.journal, process.journal.entries()
+        journal = process.journal
+        entries = process.journal.entries()
         running = [entry for entry in entries if entry.state == RUNNING]
         for entry in running:
             if entry.pid:
@@ -237,8 +245,10 @@ class Supervisor:
 
     def _check(self, process: _Process) -> None:
         """Extend the leases of a process that cannot do so itself, and kill a process that is overdue."""
-        now_s, lease_s = time.monotonic(), self._options.lease_s
-        silent_s, entries = now_s - process.heard_s, process.journal.entries()
+        now_s = time.monotonic()
+        lease_s = self._options.lease_s
+        silent_s = now_s - process.heard_s
+        entries = process.journal.entries()
         if (silent_s > lease_s / 5 or not process.is_ready) and now_s - process.extended_s > lease_s / 4 and entries:
             process.extended_s = now_s
             self._in_background(self._extend(entries))
@@ -319,7 +329,8 @@ class Supervisor:
             process.child.kill()
 
     def _report(self) -> monitoring.Report:
-        status, latest = self._status(), max(self._processes, key=lambda each: each.heard_s, default=None)
+        status = self._status()
+        latest = max(self._processes, key=lambda each: each.heard_s, default=None)
         return monitoring.Report(
             unhealthy="" if status.is_healthy else "no worker process is running",
             unready="" if status.ready_processes else "no worker process is taking tasks",

@@ -31,7 +31,8 @@ TURN_S = 60.0
 
 async def suspicion(message: AsyncMessage[str]) -> Literal["process", "worker"] | None:
     """Return what an earlier attempt may have killed. Returns None if there is no sign of that, or no response."""
-    request, path = message.queue.client.nodes.request, message.queue.path
+    request = message.queue.client.nodes.request
+    path = message.queue.path
     with suppress(TrimaranError):
         events = (await request("GET", f"{path}/messages/{message.id}/history")).document["events"]
         reasons = [event.get("reason", "") for event in events]

@@ -57,7 +57,9 @@ class TaskProcesses:
     def __init__(
         self, options: WorkerOptions, journal: JournalWriter, on_wait: Callable[[AsyncMessage[str]], None]
     ) -> None:
-        self._options, self._journal, self._on_wait = options, journal, on_wait
+        self._options = options
+        self._journal = journal
+        self._on_wait = on_wait
         self._idle: list[tuple[Child, float]] = []
         """Idle processes with the time of their last task, oldest first."""
         self._exiting: set[asyncio.Task[None]] = set()
@@ -70,7 +72,8 @@ class TaskProcesses:
             and the time since the process got the message.
         """
         result: Event | Exception | None = None
-        message.logs_failure, started_s = False, time.monotonic()
+        message.logs_failure = False
+        started_s = time.monotonic()
         async with message:  # A lost lease cancels this block. At shutdown, it releases the message.
             child = None
             try:
@@ -114,7 +117,8 @@ class TaskProcesses:
         return Child(main, self._options), False
 
     async def _follow(self, child: Child, message: AsyncMessage[str]) -> Event | Exception:
-        leases, limit_s = message.queue.client.leases, None
+        leases = message.queue.client.leases
+        limit_s = None
         child.send("run", message.queue.name, message.raw, message.lease_ms)
         while True:
             try:
@@ -220,7 +224,8 @@ async def _run_job(app: App, runner: _Runner, message: AsyncMessage[str]) -> Exe
 async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
     requests: asyncio.Queue[Event] = asyncio.Queue()
     parent.listen(requests.put_nowait, lambda: kill_group(os.getpid()))
-    runner, tasks = _Runner(app, parent), 0
+    runner = _Runner(app, parent)
+    tasks = 0
     try:
         await call_start_hooks(app, runner.threads)
     except StartHookFailed as error:

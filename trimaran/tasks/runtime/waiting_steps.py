@@ -22,13 +22,15 @@ class WaitingStepsLimit:
     """Pauses and resumes the queues of a worker's prefetcher."""
 
     def __init__(self, prefetcher: Prefetcher, concurrency: int) -> None:
-        self._prefetcher, self._concurrency = prefetcher, concurrency
+        self._prefetcher = prefetcher
+        self._concurrency = concurrency
         self._paused: set[AsyncQueue[str]] = set()
         self._waiting_since_s: dict[str, float] = {}
 
     async def apply(self, waiting: Iterable[AsyncMessage[str]]) -> None:
         """Pause the queues that have too many waiting steps, and resume those that are well below their limit."""
-        counts, now_s = Counter(message.queue.name for message in waiting), time.monotonic()
+        counts = Counter(message.queue.name for message in waiting)
+        now_s = time.monotonic()
         self._waiting_since_s = {name: self._waiting_since_s.get(name, now_s) for name in counts}
         for queue in self._prefetcher.queues:
             if (count := counts[queue.name]) >= self._limit(queue.name, now_s):

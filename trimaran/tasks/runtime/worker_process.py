@@ -74,8 +74,10 @@ class _Runner(LocalRunner):
 
     def __init__(self, app: App, journal: JournalWriter, stats: Stats | None) -> None:
         super().__init__(app)
-        self._journal, self.stats = journal, stats
-        self._blocked_s, self._wake_s = 0.0, math.inf
+        self._journal = journal
+        self.stats = stats
+        self._blocked_s = 0.0
+        self._wake_s = math.inf
         self.inconclusive: set[AsyncMessage[str]] = set()
         """Messages whose timeout may be the fault of another task. They run again in a task process."""
 
@@ -89,7 +91,8 @@ class _Runner(LocalRunner):
         """Sleep, and count a late wake-up as blocked time."""
         self._wake_s = time.monotonic() + duration_s
         await asyncio.sleep(duration_s)
-        self._blocked_s, self._wake_s = self.blocked_s, math.inf
+        self._blocked_s = self.blocked_s
+        self._wake_s = math.inf
 
     def report(self, execution: Execution, duration_s: float) -> None:
         if execution.message not in self.inconclusive:
@@ -102,7 +105,9 @@ class _Runner(LocalRunner):
             self.stats.add(name, outcome, duration_s)
 
     async def limit(self, call: Call, work: Awaitable[Any]) -> Any:
-        message, timeout_s, blocked_s = call.message, call.task.timeout_s, self.blocked_s
+        message = call.message
+        timeout_s = call.task.timeout_s
+        blocked_s = self.blocked_s
         assert message is not None
         assert timeout_s is not None
         deadline_s = time.monotonic() + timeout_s
@@ -135,8 +140,13 @@ class SupervisedWorker(Worker):
         super().__init__(
             app, concurrency=options.concurrency, queues=options.queues, grace=options.grace_s, lease=options.lease_s
         )
-        self._options, self._parent, self._turn, self._is_temporary = options, parent, turn, is_temporary
-        self._inherited, self._journal, self._name = journal, JournalWriter(journal), journal.consumer
+        self._options = options
+        self._parent = parent
+        self._turn = turn
+        self._is_temporary = is_temporary
+        self._inherited = journal
+        self._journal = JournalWriter(journal)
+        self._name = journal.consumer
         self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
         self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait)
         self._relay = relay
@@ -200,7 +210,8 @@ class SupervisedWorker(Worker):
 
     async def _adopt(self, client: AsyncClient, entry: Entry) -> None:
         """Run a task that was running when the previous process died, under the same lease and attempt."""
-        queue, listed = client.queue(entry.queue, str), None
+        queue = client.queue(entry.queue, str)
+        listed = None
         with suppress(APIError):
             while listed is None:
                 with suppress(Unavailable):

@@ -33,7 +33,9 @@ class ValueCodec:
     """
 
     def __init__(self, hint: Any, classes: Callable[[], Mapping[str, type]], *, is_strict: bool) -> None:
-        self._hint, self._classes, self._is_strict = Any if hint is object else hint, classes, is_strict
+        self._hint = Any if hint is object else hint
+        self._classes = classes
+        self._is_strict = is_strict
         self._exact = _EXACT if self._hint is Any else {kind for kind in _EXACT if kind is hint}
 
     def encode(self, value: Any) -> tuple[str, Shape | None]:
@@ -53,7 +55,8 @@ class ValueCodec:
             raise ValueError(str(error)) from error
 
     def _encode_checked(self, value: Any) -> tuple[str, Shape | None]:
-        text, mismatch = to_json(value), None
+        text = to_json(value)
+        mismatch = None
         try:
             received = self._by_hint(text)
             is_intact = received == value if self._trusts_equality else is_identical(value, received)
@@ -72,7 +75,8 @@ class ValueCodec:
         except ValueError as error:
             raise TypeError(f"it cannot be decoded again: {error}") from error
         if change is not None:
-            sent, received = type(change.sent).__name__, type(change.received).__name__
+            sent = type(change.sent).__name__
+            received = type(change.received).__name__
             how = "changed" if sent == received else f"as {received}"
             raise TypeError(
                 f"the {sent}{change.path and ' at '}{change.path} would arrive {how}: "

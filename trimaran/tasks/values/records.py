@@ -41,7 +41,8 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 def classes_in(hints: Iterable[Any]) -> list[type]:
     """Return the records, enums and named tuples that type hints mention, directly or in their fields."""
     found: dict[type, None] = {}
-    waiting, aliases = list(hints), []
+    waiting = list(hints)
+    aliases = []
     while waiting:
         hint = waiting.pop()
         waiting += get_args(hint)

@@ -43,7 +43,9 @@ class Workflow:
         is_group: bool,
         allow_failures: bool = False,
     ) -> None:
-        self._app, self._members, self._is_group = app, [_as_member(each) for each in members], is_group
+        self._app = app
+        self._members = [_as_member(each) for each in members]
+        self._is_group = is_group
         self._allows_failures = allow_failures
         if not (is_group or self._members):
             raise ValueError("a chain needs at least one step")
@@ -87,7 +89,9 @@ class _Encoder:
     """Encodes calls, and records their queues and options in a plan."""
 
     def __init__(self, app: WorkflowApp, plan: Plan) -> None:
-        self._app, self._plan, self._count = app, plan, 0
+        self._app = app
+        self._plan = plan
+        self._count = 0
 
     async def chain(self, member: BoundTask[Any] | Workflow) -> Chain:
         """Return a member as a flat chain."""
@@ -118,7 +122,8 @@ class _Encoder:
         if binary := [name for name, value in attributes.items() if isinstance(value, bytes)]:  # The plan is JSON.
             options["attribute_types"] = dict.fromkeys(binary, "Binary")
             attributes |= {name: b64encode(attributes[name]).decode() for name in binary}
-        self._plan.queue, self._plan.name = queue, bound.task.name
+        self._plan.queue = queue
+        self._plan.name = bound.task.name
         self._plan.queues.add(queue)
         self._plan.total_bytes += len(msgspec.json.encode((call, attributes, inputs))) + STEP_INFO_BYTES
         self._count += 1

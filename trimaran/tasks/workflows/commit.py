@@ -12,7 +12,8 @@ from trimaran.client.errors import APIError, DeadLetter, Full, LeaseLost, TooLar
 from trimaran.client.messages import AsyncMessage
 
 TEMPORARY = (Full, TooManyRequests, Unavailable)
-PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 2.0
+PAUSE_MIN_S = 0.05
+PAUSE_MAX_S = 2.0
 log = logging.getLogger("trimaran")
 
 Completion = Callable[[str], Awaitable[object]]
@@ -44,7 +45,8 @@ async def commit(message: AsyncMessage[str], completion: Completion, idempotency
 
 async def commit_when_possible(message: AsyncMessage[str], completion: Completion, on_wait: Callable[[], None]) -> None:
     """Like `commit`, but keep the lease and retry after temporary errors. Calls `on_wait` at the first of them."""
-    idempotency_key, pause_s = uuid4().hex, PAUSE_MIN_S
+    idempotency_key = uuid4().hex
+    pause_s = PAUSE_MIN_S
     while True:
         try:
             return await commit(message, completion, idempotency_key)

@@ -26,7 +26,9 @@ class WorkflowRef:
     """Identifies a workflow, and makes the requests for both `WorkflowJob` and `AsyncWorkflowJob`."""
 
     def __init__(self, app: TaskRegistry, workflow_id: str, queue: str) -> None:
-        self.app, self.id, self._queues = app, f"{workflow_id}:{queue}", [queue]
+        self.app = app
+        self.id = f"{workflow_id}:{queue}"
+        self._queues = [queue]
         self._path = f"/v1/queues/{queue}/workflows/{workflow_id}"
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
@@ -92,7 +94,8 @@ class WorkflowJob:
     """
 
     def __init__(self, ref: WorkflowRef | LegacyRef) -> None:
-        self._ref, self.id = ref, ref.id
+        self._ref = ref
+        self.id = ref.id
 
     def result(self, timeout: Duration | None = None) -> Any:
         """Wait for the workflow to finish, and return the result of its last step. That of a group is a list.
@@ -122,7 +125,8 @@ class AsyncWorkflowJob:
     """The asyncio version of `WorkflowJob`, returned by `Workflow.aenqueue`."""
 
     def __init__(self, ref: WorkflowRef | LegacyRef) -> None:
-        self._ref, self.id = ref, ref.id
+        self._ref = ref
+        self.id = ref.id
 
     async def result(self, timeout: Duration | None = None) -> Any:
         """Wait for the workflow to finish, and return its result. See `WorkflowJob.result`."""

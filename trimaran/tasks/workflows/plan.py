@@ -64,7 +64,9 @@ class Plan(msgspec.Struct):
 
     def parts(self) -> Iterator[dict[str, Any]]:
         """Yield the bodies of the requests that upload it, in order."""
-        nodes, first, total = list[dict[str, Any]](), 0, 0
+        nodes = list[dict[str, Any]]()
+        first = 0
+        total = 0
         common = {"name": _label(self.name), "total_bytes": self.total_bytes}
         for node in _nodes(self.chain, "result"):
             size = len(msgspec.json.encode(node))

@@ -31,7 +31,8 @@ def header_of(task: Task[Any, Any, Any]) -> str:
 async def fetch(client: BaseClient, path: str, tasks: Tasks) -> Any:
     """Read and decode all pages of a result. Raises `NoResult` if a part is not stored, and `UnknownCall`."""
     whole: list[Any] = []
-    incomplete, start = [(whole, 1)], 0
+    incomplete = [(whole, 1)]
+    start = 0
     while start is not None:
         page = (await client.nodes.request("GET", f"{path}?start={start}")).document
         for item in page["items"]:

@@ -35,7 +35,8 @@ def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Argu
 
 async def start_step(app: App, message: AsyncMessage[str], step: StepInfo) -> dict[str, Any]:
     """Return the arguments that take the previous result. Cancels the execution if the workflow was cancelled."""
-    client, path = message.queue.client, f"{message.queue.path}/messages/{message.id}/input"
+    client = message.queue.client
+    path = f"{message.queue.path}/messages/{message.id}/input"
     try:
         if step.inputs:
             return dict.fromkeys(step.inputs, await results.fetch(client, path, app.tasks))
@@ -76,5 +77,6 @@ async def finish_step(
     params = {"receipt": message.receipt, "note": limit_note(note)}
     if step.use != "none":
         params["result"] = header + note
-    request, path = message.queue.client.nodes.request, f"{message.queue.path}/complete"
+    request = message.queue.client.nodes.request
+    path = f"{message.queue.path}/complete"
     return await commit_when_possible(message, lambda key: request("POST", path, params, idempotency_key=key), on_wait)

@@ -54,7 +54,8 @@ async def _upload_parts(app: Producer, client: AsyncClient, plan: Plan) -> None:
 def _name_step(rejection: APIError, part: dict[str, Any]) -> None:
     """The error gives a position in one request, which the caller has never seen."""
     if found := re.match(r"\$\.nodes\[(\d+)\]", rejection.problem.get("field", "")):
-        node, number = part["nodes"][int(found[1])], part["first"] + int(found[1])
+        node = part["nodes"][int(found[1])]
+        number = part["first"] + int(found[1])
         if "message" in node:
             rejection.add_note(f"That is node {number} of the workflow: task {node['name']} in queue {node['queue']}.")
 

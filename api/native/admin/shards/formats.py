@@ -18,7 +18,9 @@ from trimaran.storage.subscription_queues import matched_name
 
 SAMPLE_MS_MAX = 8000
 """Longest measurement of rates. It stays below the timeouts that clients and proxies commonly have."""
-SHARDS_MAX, TASKS_MAX, PATTERNS_MAX = 128, 1000, 30_000
+SHARDS_MAX = 128
+TASKS_MAX = 1000
+PATTERNS_MAX = 30_000
 
 _Pattern = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_.*-]{1,257}$(?!\n)")]
 _Patterns = Annotated[list[_Pattern], Meta(max_length=PATTERNS_MAX), describe("Names, with * for any characters.")]

@@ -52,7 +52,8 @@ VERSION_MAX = 2**53 - 1
 @contextmanager
 def _changing(request: web.Request) -> Iterator[ShardRouter]:
     """Yield the router if the cluster's level has shards, and convert a `ChangeError` to a problem."""
-    router, level = router_of(request), level_of(GetShardMap())
+    router = router_of(request)
+    level = level_of(GetShardMap())
     if router.status().level < level:
         raise refused(Refused(UPGRADE_NOT_FINISHED, level))
     try:
@@ -85,7 +86,9 @@ async def plan_shard_change(request: web.Request) -> web.Response:
     """Plan a change of the shards, and check that it is possible. This changes nothing."""
     request.pop(CHANGE, None)  # a plan changes nothing, so it is not audited
     body = await read(request, GoalIn)
-    patterns, nodes, sample_s = tuple(body.patterns), tuple(body.nodes), body.sample_ms / 1000
+    patterns = tuple(body.patterns)
+    nodes = tuple(body.nodes)
+    sample_s = body.sample_ms / 1000
     goal = Goal(body.kind, patterns, body.shard, body.target, nodes, body.leaving, body.shards, sample_s)
     with _changing(request) as router:
         plan = await make_plan(router, goal)

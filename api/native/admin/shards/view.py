@@ -40,10 +40,13 @@ async def read_shards(router: ShardRouter, sample_s: float) -> ShardsOut:
 
 
 async def _read_shard(router: ShardRouter, shard: int, sample_s: float) -> ShardOut:
-    client, began_s = router.client_of(shard), time.monotonic()
+    client = router.client_of(shard)
+    began_s = time.monotonic()
     first = last = await _names_if_available(router, shard)
     # CPU use is measured between the two readings of the names, which cost much of a core with thousands of queues.
-    cpu_began_s, elapsed_s, between_s = time.monotonic(), 0.0, 0.0
+    cpu_began_s = time.monotonic()
+    elapsed_s = 0.0
+    between_s = 0.0
     before = after = await client.resources(timeout_ms=SIDE_TIMEOUT_MS)
     if sample_s:
         await asyncio.sleep(sample_s)
@@ -53,7 +56,8 @@ async def _read_shard(router: ShardRouter, shard: int, sample_s: float) -> Shard
         last = None if first is None else await _names_if_available(router, shard)
     load = None if first is None or last is None else Load.of(find_families(shard, first, last, between_s))
     report = client.leader_report()
-    leader, statuses = report.node if report is not None else None, client.replica_statuses()
+    leader = report.node if report is not None else None
+    statuses = client.replica_statuses()
     replicas = [
         _replica(
             statuses.get(name, NodeStatus(name, address, False)),
@@ -99,7 +103,8 @@ def _replica(
 
 def describe_change(router: ShardRouter) -> ShardChangeOut:
     """Describe the progress of the latest plan, from the cached map and the latest reports."""
-    shard_map, current = router.shard_map, None
+    shard_map = router.shard_map
+    current = None
     if (change := shard_map.change) is not None:
         task = TaskBody.of(change.task)
         current = CurrentTask(change.number, task, change.phase, _percent(router, change), _problem(router, change))
@@ -121,7 +126,8 @@ def _percent(router: ShardRouter, change: Change) -> int:
     if change.phase != "copying":
         return 100 if change.phase == "decided" else 0
     client = router.client_of(change.task.shard)
-    report, statuses = client.leader_report(), client.replica_statuses()
+    report = client.leader_report()
+    statuses = client.replica_statuses()
 
     def copied(name: str) -> int:
         status = statuses.get(name)

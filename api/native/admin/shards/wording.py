@@ -34,7 +34,9 @@ def describe_names(shard: ShardOut, shards: int, width: int = LIST_WIDTH) -> str
 
 def describe_task(task: TaskBody) -> str:
     """Describe a task as an instruction, without a full stop."""
-    shard, target, nodes = task["shard"], task["target"], ", ".join(task["nodes"])
+    shard = task["shard"]
+    target = task["target"]
+    nodes = ", ".join(task["nodes"])
     if task["kind"] == "move" and task["leaving"]:
         return f"Move the replica of shard {shard} from {task['leaving']} to {nodes}"
     if task["kind"] == "move":

@@ -132,8 +132,10 @@ def advance(context: Context, result: Result | None) -> list[Outgoing]:
     """Return the message that follows a finished node, or none at the end of the workflow."""
     if not context.rest:
         return [] if context.slot is None else [_arrival(Arrival(context.id, context.slot, result))]
-    node, after = context.rest[0], Context(context.id, context.rest[1:], context.slot)
-    key, given = key_of(context.id, node.number), result if needs_input(node) else None
+    node = context.rest[0]
+    after = Context(context.id, context.rest[1:], context.slot)
+    key = key_of(context.id, node.number)
+    given = result if needs_input(node) else None
     if isinstance(node, Group):
         return [_control(node.queue, key, "start", Start(after, node, given))]
     run = Run(after, node.number, node.use, node.inputs, given)
@@ -144,7 +146,9 @@ def advance(context: Context, result: Result | None) -> list[Outgoing]:
 
 def fan_out(start: Start) -> list[Outgoing]:
     """Return the messages that start a group."""
-    group, workflow_id, size = start.group, start.context.id, len(start.group.branches)
+    group = start.group
+    workflow_id = start.context.id
+    size = len(start.group.branches)
     slot = Slot(group.queue, group.join_number, CONTINUATION, size)
     continuation = Arrival(workflow_id, slot, None, start.context, group.is_split, group.use)
     messages = [_arrival(continuation, PARK_MIN_S if size else 0)]
@@ -157,7 +161,8 @@ def fan_out(start: Start) -> list[Outgoing]:
 
 def done(arrival: Arrival) -> Outgoing:
     """Return the message that marks the arrival's group as completed."""
-    queue, number = arrival.slot.queue, arrival.slot.join_number
+    queue = arrival.slot.queue
+    number = arrival.slot.join_number
     return _control(queue, done_key_of(arrival.id, number), "done", Done(arrival.id, number), PARK_MIN_S)
 
 

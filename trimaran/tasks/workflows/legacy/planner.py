@@ -14,7 +14,8 @@ BRANCHES_MAX = 32
 
 def first_message(workflow: plan.Plan) -> tuple[Outgoing, str]:
     """Return the message, and the id for the workflow's handle."""
-    planner, workflow_id = _Planner(workflow.queue), uuid4().hex
+    planner = _Planner(workflow.queue)
+    workflow_id = uuid4().hex
     nodes = planner.nodes(workflow.chain)
     planner.link(nodes, "result", "")
     (first,) = advance(Context(workflow_id, nodes), None)
@@ -25,7 +26,8 @@ class _Planner:
     """Numbers the nodes so that each comes after all that it waits for."""
 
     def __init__(self, default_queue: str) -> None:
-        self._default_queue, self.count = default_queue, 0
+        self._default_queue = default_queue
+        self.count = 0
 
     def nodes(self, chain: plan.Chain) -> list[Node]:
         """Translate a chain."""
@@ -44,10 +46,12 @@ class _Planner:
                 for branch in node.branches:
                     self.link(branch, use, next_queue)
                 node.queue = next_queue or (node.branches[0][0].queue if node.branches else self._default_queue)
-            use, next_queue = "argument" if needs_input(node) else "none", node.queue
+            use = "argument" if needs_input(node) else "none"
+            next_queue = node.queue
 
     def _group(self, members: list[plan.Chain]) -> Group:
-        number, part_size = self._next_number(), 1
+        number = self._next_number()
+        part_size = 1
         while len(members) > part_size * BRANCHES_MAX:
             part_size *= BRANCHES_MAX
         branches: list[list[Node]] = []

@@ -32,8 +32,11 @@ class LegacyRef:
         parts = _ID.fullmatch(workflow_id)
         if parts is None:
             raise ValueError(f"{workflow_id!r:.100} is not the id of a workflow")
-        self.app, self.id = app, workflow_id
-        self._random, self._last, self._queues = parts[1], int(parts[2]) - 1, parts[3].split(",")
+        self.app = app
+        self.id = workflow_id
+        self._random = parts[1]
+        self._last = int(parts[2]) - 1
+        self._queues = parts[3].split(",")
         self._succeeded: set[int] = set()
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
@@ -79,7 +82,8 @@ class LegacyRef:
             last = await self._observe(client, self._last)
             if last is not None and last.status not in PENDING:
                 return last
-            numbers, pending = self._open(), None
+            numbers = self._open()
+            pending = None
             for start in range(0, len(numbers), REQUESTS_MAX):
                 part = numbers[start : start + REQUESTS_MAX]
                 for state in await asyncio.gather(*(self._observe(client, number) for number in part)):

@@ -55,7 +55,8 @@ def from_note(note: str) -> Result:
 def read(result: Result, tasks: Mapping[str, Task[Any, Any, Any]], previous: str = "") -> Any:
     """Decode a result with the return types of its tasks. Raises `NoResult` if a part could not be stored."""
     if isinstance(result.value, list):
-        values, name = [], ""
+        values = []
+        name = ""
         for member in result.value:
             name = member.task or name
             values.append(read(member, tasks, name))

@@ -63,7 +63,8 @@ async def handle_control(app: App, message: AsyncMessage[str], body: CallBody) -
 
 async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> None:
     """Complete the group if this is its last arrival. Return at once if the group has already completed."""
-    slot, queue = arrival.slot, message.queue
+    slot = arrival.slot
+    queue = message.queue
     key = messages.key_of(arrival.id, slot.join_number)
     if await _list(message, messages.done_key_of(arrival.id, slot.join_number), limit=1):
         return
