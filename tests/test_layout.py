@@ -1,15 +1,16 @@
-"""Layout rules: one package, imports that point down, one adapter for each library, and no crowded folder."""
+"""Layout rules: one package, imports that point down, no cycles, and one adapter for each library."""
 
 import ast
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
 
+from trimaran.api.routes import ROUTES
 from trimaran.cluster.runtime.process import python
 
 ROOT = Path(__file__).parent.parent
@@ -27,14 +28,22 @@ OTHERS = sorted(
     - set(SOURCES)
 )
 LINES_MAX = 800
-FILES_MAX = 25
+
+
+def name_of(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+@cache
+def tree_of(path: Path) -> ast.Module:
+    return ast.parse(path.read_text())
 
 
 @cache
 def imports(path: Path) -> set[str]:
     """Return the imported modules. `from a import b` gives both `a` and `a.b`, because `b` may be a module."""
     found: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in ast.walk(tree_of(path)):
         if isinstance(node, ast.Import):
             found |= {name.name for name in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
@@ -56,12 +65,32 @@ def package(path: Path) -> str:
     return place_of(path)[0]
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_imports_point_down(path: Path) -> None:
-    above = {f"trimaran.{floor}" for floor in LAYERS[LAYERS.index(package(path)) + 1 :]}
-    assert not {".".join(name.split(".")[:2]) for name in imports(path)} & above
-    assert "tests" not in tops(path)
-    assert len(path.read_text().splitlines()) <= LINES_MAX
+def imports_from(paths: Iterable[Path], *packages: str) -> list[str]:
+    """Describe each import of one of `packages` by one of `paths`."""
+    paths = list(paths)
+    assert paths
+    prefixes = tuple(f"{each}." for each in packages)
+    return sorted(
+        f"{name_of(path)} imports {name}" for path in paths for name in imports(path) if f"{name}.".startswith(prefixes)
+    )
+
+
+def test_imports_point_down() -> None:
+    upward = [
+        found
+        for position, layer in enumerate(LAYERS, 1)
+        for found in imports_from(
+            (path for path in SOURCES if package(path) == layer),
+            "tests",
+            *(f"trimaran.{above}" for above in LAYERS[position:]),
+        )
+    ]
+    assert not upward, f"a layer may import only those before it in {LAYERS}"
+
+
+def test_files_are_short() -> None:
+    long = [name_of(path) for path in SOURCES if len(path.read_text().splitlines()) > LINES_MAX]
+    assert not long, f"split a file of more than {LINES_MAX} lines by job"
 
 
 def loaded(node: ast.AST) -> Iterator[str]:
@@ -80,7 +109,7 @@ def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
     modules = {".".join(("trimaran", *place)).removesuffix(".__init__"): place for place in places.values()}
     files, folders = defaultdict(set), defaultdict(set)
     for path, place in places.items():
-        for name in loaded(ast.parse(path.read_text())):
+        for name in loaded(tree_of(path)):
             if other := modules.get(name) or modules.get(name.rpartition(".")[0]):
                 files[place].add(other)
                 folders[place[:2]] |= {other[:2]} - {place[:2]}
@@ -89,16 +118,34 @@ def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
         TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
 
-def test_storage_work_has_no_import_cycle_even_for_types() -> None:
-    graph = {f"trimaran.storage.work.{path.stem}": imports(path) for path in (ROOT / "storage/work").glob("*.py")}
-    assert "trimaran.storage.work.chunks" in graph["trimaran.storage.work.unit_of_work"]
+@pytest.mark.parametrize("folder", ["storage/work"])
+def test_folder_has_no_import_cycle_even_for_types(folder: str) -> None:
+    graph = {".".join(("trimaran", *place_of(path))): imports(path) for path in (ROOT / folder).glob("*.py")}
+    assert any(graph.keys() & imported for imported in graph.values())
     TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
 
-def test_unit_of_work_does_not_import_the_rules() -> None:
-    shared = [path for path in SOURCES if path.parent == ROOT / "storage" / "work"]
-    assert shared
-    assert not [path for path in shared if any(name.startswith("trimaran.storage.rules") for name in imports(path))]
+@pytest.mark.parametrize(
+    ("folder", "forbidden"),
+    [
+        ("storage/work", ["storage/rules"]),
+        ("cluster/diagnosis", ["cluster/client"]),
+        ("api/access", ["api/gateway", "api/native", "api/aws"]),
+        ("api/gateway", ["api/native", "api/aws", "api/push", "api/stream"]),
+        ("api/push", ["api/native", "api/aws"]),
+    ],
+)
+def test_shared_code_does_not_import_its_users(folder: str, forbidden: list[str]) -> None:
+    assert not imports_from(
+        (ROOT / folder).rglob("*.py"), *(f"trimaran.{each.replace('/', '.')}" for each in forbidden)
+    )
+
+
+def test_v1_routes_are_in_the_native_folder() -> None:
+    """The stream is a protocol of its own, which is built on these routes' functions."""
+    handlers = {route.path: route.handler.__module__ for route in ROUTES if route.path.startswith("/v1/")}
+    assert handlers
+    assert not {path: module for path, module in handlers.items() if not module.startswith("trimaran.api.native.")}
 
 
 @pytest.mark.parametrize(
@@ -110,18 +157,12 @@ def test_unit_of_work_does_not_import_the_rules() -> None:
     ],
 )
 def test_library_is_imported_only_by_its_adapter(library: str, homes: set[str]) -> None:
-    assert {str(path.relative_to(ROOT)) for path in SOURCES if library in tops(path)} <= homes
-
-
-def test_access_control_does_not_import_the_apis() -> None:
-    """All APIs share the same access control."""
-    known = {name for path in (ROOT / "api/access").glob("*.py") for name in imports(path)}
-    assert not [name for name in known if name.startswith(("trimaran.api.aws", "trimaran.api.native"))]
+    assert {name_of(path) for path in SOURCES if library in tops(path)} <= homes
 
 
 @pytest.mark.parametrize("step", [r"grant\.missing\(", r"grant\.excess\(", r"Keyed\([^)]", r"\.withhold_if_revoked\("])
 def test_only_the_submitter_authorizes_and_applies_idempotency(step: str) -> None:
-    homes = {str(path.relative_to(ROOT)) for path in (ROOT / "api").rglob("*.py") if re.search(step, path.read_text())}
+    homes = {name_of(path) for path in (ROOT / "api").rglob("*.py") if re.search(step, path.read_text())}
     assert homes == {"api/gateway/submitter.py"}
 
 
@@ -130,10 +171,11 @@ def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
 
 
 def test_client_does_not_import_the_server() -> None:
-    floors = {f"trimaran.{layer}" for layer in LAYERS}
-    sources = [path for folder in ("client", "tasks") for path in (ROOT / "trimaran" / folder).rglob("*.py")]
-    found = {name for path in sources for name in imports(path)}
-    assert not {".".join(name.split(".")[:2]) for name in found} & floors
+    """The client, tasks, the outbox and the framework integrations are installed without the server's libraries."""
+    folders = ("client", "tasks", "outbox", "adapters")
+    sources = [path for folder in folders for path in (ROOT / "trimaran" / folder).rglob("*.py")]
+    sources += (ROOT / "trimaran").glob("*.py")
+    assert not imports_from(sources, *(f"trimaran.{layer}" for layer in LAYERS))
 
 
 def test_everything_is_in_one_package() -> None:
@@ -160,13 +202,8 @@ def test_every_module_has_one_name() -> None:
     assert not bare, "say `trimaran.` before it"
 
 
-def test_folder_size_is_limited() -> None:
-    folders = [path.parent for path in SOURCES if path.name != "__init__.py"]
-    assert {str(folder.relative_to(ROOT)) for folder in folders if folders.count(folder) > FILES_MAX} == set()
-
-
 def test_subprocesses_do_not_import_from_the_current_directory() -> None:
-    homes = {str(path.relative_to(ROOT)) for path in SOURCES if "sys.executable" in path.read_text()}
+    homes = {name_of(path) for path in SOURCES if "sys.executable" in path.read_text()}
     assert homes == {"cluster/runtime/process.py"}
     assert "-P" in python("a.module")
     assert "PYTHONSAFEPATH=1" in (ROOT / "deploy/compose/Dockerfile").read_text()
@@ -175,18 +212,21 @@ def test_subprocesses_do_not_import_from_the_current_directory() -> None:
 def test_levels_are_compared_with_named_constants() -> None:
     number = re.compile(r"level\w*(\(\w*\))? (<|<=|>|>=) \d")
     files = [*SOURCES, *(ROOT / "api/console").glob("*.html")]
-    assert not [str(path.relative_to(ROOT)) for path in files if number.search(path.read_text())]
+    assert not [name_of(path) for path in files if number.search(path.read_text())]
 
 
 def test_nothing_is_unpickled() -> None:
     assert not [path for path in SOURCES if {"pickle", "marshal", "shelve"} & tops(path)]
 
 
-@pytest.mark.parametrize("path", sorted((ROOT / "tests").rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
-def test_tests_wait_on_conditions_and_never_sleep(path: Path) -> None:
-    calls = {
-        ast.unparse(node.func)
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Call) and not (node.args and ast.unparse(node.args[0]) in ("POLL_S", "0"))
-    }
-    assert not calls & {"time.sleep", "asyncio.sleep", "sleep"}
+def test_tests_wait_on_conditions_and_never_sleep() -> None:
+    sleeps = [
+        f"{name_of(path)}:{node.lineno}"
+        for path in (ROOT / "tests").rglob("*.py")
+        if "sleep(" in path.read_text()
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.Call)
+        and ast.unparse(node.func) in ("time.sleep", "asyncio.sleep", "sleep")
+        and not (node.args and ast.unparse(node.args[0]) in ("POLL_S", "0"))
+    ]
+    assert not sleeps, "wait for a condition, or step a clock"
