@@ -63,7 +63,7 @@ from trimaran.cluster.network.peers import PING_S, SILENCE_S
 from trimaran.cluster.network.wire import Hello, Report
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica import identity
+from trimaran.cluster.replica import damage_recorder, identity, remembered_members
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
@@ -90,15 +90,12 @@ LINE_MAX = 240
 """Maximum length of a transcript line."""
 DRAIN_S = 20.0
 """How long a stopping gateway waits for its requests in flight."""
-SIDE_FILE_FUNCTIONS = (
-    "read_damage_record",
-    "write_damage_record",
-    "remove_damage_record",
-    "read_members",
-    "write_members",
-    "set_aside",
-)
-"""The lifecycle's functions for the files beside a store. Each is replaced by the disk's method of the same name."""
+SIDE_FILE_FUNCTIONS = {
+    damage_recorder: ("read_damage_record", "write_damage_record", "remove_damage_record"),
+    remembered_members: ("read_members", "write_members"),
+    trimaran.cluster.replica.lifecycle: ("set_aside",),
+}
+"""The functions for the files beside a store, by user. Each is replaced by the disk's method of the same name."""
 RETRYABLE = ("change_under_way", "no_majority_left", "no_heir", "too_many_members")
 """Codes of membership refusals that are worth retrying."""
 INDEXING_MESSAGES_MAX = 8
@@ -334,10 +331,8 @@ class World:
             put(trimaran.cluster.leader.leadership, HANDOVER_BACKOFF_S=HANDOVER_BACKOFF_S)
             put(trimaran.cluster.client.client, time_slice=TimeSlice())  # the global one has used a different clock
             put(trimaran.cluster.metrics, LAG_PROBE_S=LAG_PROBE_S * 100)
-            put(
-                trimaran.cluster.replica.lifecycle,
-                **{name: partial(self._beside, name) for name in SIDE_FILE_FUNCTIONS},
-            )
+            for module, names in SIDE_FILE_FUNCTIONS.items():
+                put(module, **{name: partial(self._beside, name) for name in names})
             put(trimaran.cluster.runtime.process, fail=self._fail)
             put(
                 trimaran.cluster.runtime.machine_clock,

@@ -291,7 +291,7 @@ def damaged_quorum_member(world: World, leader: Machine, follower: Machine, othe
     def spoil() -> None:
         if follower.replica is None or follower.lifecycle is None or not world.remember():
             return
-        follower.lifecycle._next_resync_s = inf
+        follower.lifecycle._repairs._next_resync_s = inf
         follower.replica.scrub.damage = "its state is wrong again"
         after(world, 3.0, lambda: world.spawn(ask()))
 

@@ -163,12 +163,12 @@ def test_reset_starts_with_the_latest_known_members(
     cluster.stop("c")
     cluster.start("c")
     lifecycle = cluster.lifecycles["c"]
-    lifecycle._membership = remembered
+    lifecycle._members.current = remembered
     repair_stub = RepairStub(
         "c", "a test", last, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0
     )
     monkeypatch.setattr(RepairStub, "is_reset_approved", True)
-    lifecycle.replica, lifecycle._record = repair_stub, DamageRecord("a test")
+    lifecycle.replica, lifecycle._damage.record = repair_stub, DamageRecord("a test")
     lifecycle.close()
     assert lifecycle.tick() is TickResult.RESTARTED
     assert isinstance(lifecycle.replica, Replica)

@@ -39,7 +39,7 @@ def lose_state(cluster, name):
 
 
 def reset(cluster, name):
-    cluster.lifecycles[name]._record_damage("a test", frozenset())
+    cluster.lifecycles[name]._damage.add("a test", frozenset())
     cluster.lifecycles[name]._set_aside()
     restart(cluster, name)
 

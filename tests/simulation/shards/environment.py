@@ -34,7 +34,7 @@ from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica import lifecycle, replica
+from trimaran.cluster.replica import replica
 from trimaran.cluster.replica.shards import assignment, founding
 from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.runtime import garbage_collection, machine_clock, process
@@ -106,7 +106,7 @@ def _files(world: World) -> Patches:
 
     return {
         replica_process: {"DiskStore": open_store, "free_bytes": lambda directory: 1 << 40},
-        lifecycle: {name: partial(call_disk, name) for name in SIDE_FILE_FUNCTIONS},
+        **{module: {name: partial(call_disk, name) for name in names} for module, names in SIDE_FILE_FUNCTIONS.items()},
         assignment: {
             "read_layout": lambda data: world.present.machine.layout,
             "write_layout": write_layout,
