@@ -12,9 +12,9 @@ from typing import Any
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
-from trimaran.api.http.connection import Connection
 from trimaran.api.http.drain import Drain
 from trimaran.api.http.hot_batches import Batches
+from trimaran.api.http.hot_connection import HotConnection
 from trimaran.api.http.hot_path import Shortcuts
 from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.meter import Meter
@@ -28,7 +28,7 @@ READ_BUFFER_BYTES = 64 * 1024
 
 
 class GuardedServer(web.Server):
-    """Creates a `Connection` for each accepted socket, and limits their number.
+    """Creates a `HotConnection` for each accepted socket, and limits their number.
 
     `clients` are the connections that are still open. aiohttp's own list keeps a lost connection until its task ends.
     """
@@ -80,7 +80,7 @@ class GuardedServer(web.Server):
 
     def __call__(self) -> RequestHandler:
         """Create the protocol for a new connection."""
-        return Connection(self, loop=self._loop, **self._kwargs)
+        return HotConnection(self, loop=self._loop, **self._kwargs)
 
 
 def _too_many(status: int, detail: str, limit: int, remedy: str) -> Problem:

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, cast
 
-from trimaran.api.http.connection import CLOSE_DELAY_S, limit_unread_time
+from trimaran.api.http.client_sockets import limit_unread_time
+from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.encoder import WRITE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.problem import Problem, to_problem

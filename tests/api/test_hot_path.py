@@ -368,7 +368,7 @@ async def test_hot_path_closes_the_connection_if_responding_fails(
 ) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND()])
-    monkeypatch.setattr("trimaran.api.http.connection.raw_response", None)
+    monkeypatch.setattr("trimaran.api.http.hot_connection.raw_response", None)
     assert await wire.say([SEND()]) == ([b""], True)
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask, send
-from trimaran.api.http.connection import _address
+from trimaran.api.http.client_sockets import limited_address
 
 HEAD = (
     b"POST /v1/queues/jobs/messages HTTP/1.1\r\n"
@@ -199,7 +199,7 @@ async def test_connection_limit_per_address_leaves_capacity_for_others() -> None
     ],
 )
 def test_client_address_groups_an_ipv6_network(peername: object, address: str) -> None:
-    assert _address(peername) == address
+    assert limited_address(peername) == address
 
 
 async def test_unknown_expect_header_is_refused_without_echoing_it() -> None:
