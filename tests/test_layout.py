@@ -118,7 +118,7 @@ def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
         TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
 
-@pytest.mark.parametrize("folder", ["storage/work"])
+@pytest.mark.parametrize("folder", ["storage/work", "api/stream"])
 def test_folder_has_no_import_cycle_even_for_types(folder: str) -> None:
     graph = {".".join(("trimaran", *place_of(path))): imports(path) for path in (ROOT / folder).glob("*.py")}
     assert any(graph.keys() & imported for imported in graph.values())

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from aiohttp import web
 
@@ -18,24 +17,18 @@ from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem, to_problem
 from trimaran.api.http.request import SETTINGS
+from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.websocket import CloseCode
-
-if TYPE_CHECKING:
-    from trimaran.api.stream.batches import Batch
-    from trimaran.api.stream.channel import Channel
-    from trimaran.api.stream.pools import Pool
 
 Tracer = Callable[[str, str, str, Awaitable[Any]], Awaitable[Any]]
 """Runs a request in a span, given its name, traceparent and tracestate."""
 TRACER = web.RequestKey[Tracer]("tracer")
 """Set on the upgrade request if tracing is enabled."""
-ACK_HOLD_S = 0.01
-"""The longest that an ack without an id waits for a send, and the longest gap between sends that count as frequent."""
 _T = TypeVar("_T")
 
 
 class Caller:
-    """The streams of one identity on this gateway, and the pools and batches that they share."""
+    """The streams of one identity on this gateway, and the grant with which they make requests."""
 
     def __init__(
         self,
@@ -54,13 +47,7 @@ class Caller:
         self.reservation = reservation
         self.tracer: Tracer | None = None
         self.streams: set[Channel] = set()
-        self.pools: dict[object, Pool] = {}
-        self.batches: dict[tuple[type, str], Batch] = {}
         self.request_bytes_max = app[SETTINGS].request_bytes_max
-        self.subscriptions = 0
-        self._sent_s = -ACK_HOLD_S
-        self._held_acks: asyncio.Future[None] | None = None
-        self._hold_timer: asyncio.TimerHandle
 
     def is_current(self) -> bool:
         """Whether keys and quotas are known to be unchanged since the grant was made. If not, call `refresh`."""
@@ -88,24 +75,6 @@ class Caller:
         """Close all streams, because the caller is no longer authenticated."""
         for stream in list(self.streams):
             stream.close(CloseCode.UNAUTHORIZED, problem)
-
-    async def hold_acks(self) -> None:
-        """While sends are frequent, wait for the next one. Acks then share its log entry instead of delaying it."""
-        if time.monotonic() - self._sent_s < ACK_HOLD_S:
-            if self._held_acks is None:
-                loop = asyncio.get_running_loop()
-                self._held_acks = loop.create_future()
-                self._hold_timer = loop.call_later(ACK_HOLD_S, self.release_acks)
-            await self._held_acks
-
-    def release_acks(self, *, is_send: bool = False) -> None:
-        """Let the held acks go, with the request that is about to start."""
-        if is_send:
-            self._sent_s = time.monotonic()
-        if self._held_acks is not None:
-            self._hold_timer.cancel()
-            self._held_acks.set_result(None)
-            self._held_acks = None
 
     def traced(self, route: str, work: Awaitable[_T], parent: str = "", state: str = "") -> Awaitable[_T]:
         """Wrap a request in a span if tracing is enabled."""

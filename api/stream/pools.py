@@ -78,26 +78,35 @@ class Source(NamedTuple):
         return receive.queue, receive.lease_ms, receive.consumer, receive.filter_id, receive.one_per_group, *self[1:]
 
 
-def join_pool(caller: Caller, subscription: StreamSubscription, source: Source, *, may_share: bool) -> None:
-    """Start the deliveries to a subscription."""
-    key = source.key() if may_share else subscription
-    pool = caller.pools.get(key)
-    if pool is None:
-        pool = caller.pools[key] = Pool(caller, key, source)
-    pool.add(subscription)
+class Pools:
+    """The pools of one caller's subscriptions."""
+
+    def __init__(self, caller: Caller) -> None:
+        self.caller = caller
+        self.by_key: dict[object, Pool] = {}
+        self.subscription_count = 0
+
+    def join(self, subscription: StreamSubscription, source: Source, *, may_share: bool) -> None:
+        """Start the deliveries to a subscription."""
+        key = source.key() if may_share else subscription
+        pool = self.by_key.get(key)
+        if pool is None:
+            pool = self.by_key[key] = Pool(self, key, source)
+        pool.add(subscription)
 
 
 class Pool:
     """Receives messages for its members."""
 
     __slots__ = (
-        *("_caller", "_key", "_source", "_members", "_turns", "_offered", "_requested"),
+        *("_caller", "_pools", "_key", "_source", "_members", "_turns", "_offered", "_requested"),
         *("_running", "_waiting", "_is_starting", "_delivery_lock", "_renewal_phase_s"),
         *("_count_max", "_slowdowns", "_dealer", "_respond_within_s", "_paused_checks"),
     )
 
-    def __init__(self, caller: Caller, key: object, source: Source) -> None:
-        self._caller = caller
+    def __init__(self, pools: Pools, key: object, source: Source) -> None:
+        self._pools = pools
+        self._caller = caller = pools.caller
         self._key = key
         self._source = source
         self._members: set[StreamSubscription] = set()
@@ -147,7 +156,7 @@ class Pool:
     def add(self, subscription: StreamSubscription) -> None:
         """Add a member."""
         self._members.add(subscription)
-        self._caller.subscriptions += 1
+        self._pools.subscription_count += 1
         self._caller.meter.subscriptions += 1
         subscription.pool = self
         subscription.change_credit(0)
@@ -156,11 +165,11 @@ class Pool:
         """Remove a member. The pool ends with its last one."""
         self.offer(subscription, 0)
         self._members.remove(subscription)
-        self._caller.subscriptions -= 1
+        self._pools.subscription_count -= 1
         self._caller.meter.subscriptions -= 1
         subscription.pool = None
         if not self._members:
-            del self._caller.pools[self._key]
+            del self._pools.by_key[self._key]
 
     def offer(self, subscription: StreamSubscription, credit: int) -> None:
         """Set the credit that a member offers, and start or cancel receives to match."""
@@ -246,7 +255,7 @@ class Pool:
         dealt = 0
         arrived_s = time.monotonic()
         try:
-            async with self._delivery_lock:  # keeps the order of the receives if one of them yields
+            async with self._delivery_lock:  # the lock keeps the receives in order if one of them yields
                 if slowdowns != self._slowdowns:  # these messages would overtake the ones that were released
                     return
                 messages = await self._format(outcome, block)
@@ -324,7 +333,7 @@ class Pool:
             member, _ = turns.popitem(last=False)
             channel = member.channel
             if channel.respond_by_s <= now_s:
-                channel.challenge()  # this withdraws its credit
+                channel.challenge()  # the challenge withdraws the member's credit
                 continue
             if channel.is_congested:
                 passed_over.append(member)
@@ -340,7 +349,7 @@ class Pool:
             if respond_by_s < channel.respond_by_s:
                 channel.respond_by_s = respond_by_s
             channel.write("messages", member.id, {"messages": own})
-            if sizes is not None:  # shows whether the client keeps up
+            if sizes is not None:  # an immediate write shows whether the client keeps up
                 channel.write_now()
         for member in passed_over:
             if member.offered:
@@ -352,7 +361,7 @@ class Pool:
         """Give each member a pool of its own."""
         for member in list(self._members):
             self.remove(member)
-            join_pool(self._caller, member, self._source, may_share=False)
+            self._pools.join(member, self._source, may_share=False)
 
 
 def _size_of(message: msgspec.Raw | dict[str, Any]) -> int:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import time
-from typing import TYPE_CHECKING
 
 from aiohttp import web
 from msgspec import UNSET
@@ -18,10 +18,9 @@ from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_existing_name, parse, too_large
 from trimaran.api.native.messages.receive import receive_of
 from trimaran.api.stream import frames
-from trimaran.api.stream.batches import start_request
 from trimaran.api.stream.callers import Caller
-from trimaran.api.stream.channel import Channel
-from trimaran.api.stream.pools import PIECE_BYTES, Source, join_pool
+from trimaran.api.stream.pools import PIECE_BYTES, Pools, Source
+from trimaran.api.stream.streams import OpenStream, Streams
 from trimaran.api.stream.subscriptions import StreamSubscription, Subscriptions
 from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
@@ -29,17 +28,12 @@ from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.rights import Need, Right
 
-if TYPE_CHECKING:
-    import asyncio
-
-    from trimaran.api.stream.streams import Streams
-
 SUBSCRIBE = "STREAM subscribe"
 SHUTTING_DOWN = "this node is shutting down"
 
 
-class Stream(Channel):
-    """A client's stream. It has no `caller` until it is authenticated."""
+class Stream(OpenStream):
+    """A client's stream."""
 
     def __init__(self, streams: Streams, request: web.Request, encoding: frames.Encoding, grant: Grant | None) -> None:
         """`grant` is None if the client must authenticate with its first frame."""
@@ -47,7 +41,6 @@ class Stream(Channel):
         self._streams = streams
         self.opened_s = time.monotonic()
         self.address = reservation_of(request).address
-        self.caller: Caller | None = None
         self.subscriptions = Subscriptions()
         self._upgrade: tuple[web.Request, Grant | None] | None = request, grant
         """The upgrade request, which is kept only until the stream is authenticated."""
@@ -64,20 +57,21 @@ class Stream(Channel):
             self._authenticate(request, grant)
 
     def _authenticate(self, request: web.Request, grant: Grant) -> None:
-        self.caller = self._streams.caller_for(request, grant)
+        self.shared = self._streams.shared_by(request, grant)
         self._upgrade = None
-        self.caller.streams.add(self)
-        self.admit(self.caller.reservation.account, frames.MESSAGE_BYTES_MAX)
+        caller = self.shared.caller
+        caller.streams.add(self)
+        self.admit(caller.reservation.account, frames.MESSAGE_BYTES_MAX)
 
     def handle(self, batch: list[frames.Frame]) -> None:
         """See `Channel`."""
-        caller = self.caller
-        if caller is None:
+        if self.shared is None:
             if not batch or type(batch[0]) is not frames.Auth:
                 raise StreamError(CloseCode.UNAUTHORIZED, no_key())
             self.suspend(is_suspended=True)
             self._streams.start(self._sign_in(batch[0], batch[1:]))
             return
+        caller, batcher, pools = self.shared
         for frame in batch:
             if type(frame) is frames.Credit:
                 subscription = self.subscriptions.get(frame.subscription)
@@ -90,9 +84,9 @@ class Stream(Channel):
                     error = ClusterError("not_done", SHUTTING_DOWN)
                     self.write("error", frame.id, caller.refuse("STREAM", error, time.monotonic()))
                 else:
-                    start_request(caller, self, frame)
+                    batcher.start_request(self, frame)
             elif type(frame) is frames.Subscribe:
-                self._subscribe(caller, frame)
+                self._subscribe(caller, pools, frame)
             else:
                 if type(frame) is frames.Unsubscribe and (ended := self.subscriptions.unsubscribe(frame.subscription)):
                     self._streams.departures.add(ended, ends_leases=False)
@@ -114,7 +108,7 @@ class Stream(Channel):
             self.write("error", frame.id, problem.document)
             self.close(CloseCode.UNAUTHORIZED if problem.status == 401 else CloseCode.TRY_AGAIN, problem)
 
-    def _subscribe(self, caller: Caller, frame: frames.Subscribe) -> None:
+    def _subscribe(self, caller: Caller, pools: Pools, frame: frames.Subscribe) -> None:
         """Register a subscription at once, so that the next frames can refer to it, and check it in a task."""
         try:
             if self._streams.is_draining:
@@ -133,15 +127,16 @@ class Stream(Channel):
             return
         subscription = StreamSubscription(self, self.subscriptions, caller.client.announcer, frame.id, params.credit)
         self.begin_request(len(frame.body))
-        caller.start(self._start_subscription(caller, subscription, frame.queue, params, len(frame.body)))
+        caller.start(self._start_subscription(pools, subscription, frame.queue, params, len(frame.body)))
 
     async def _start_subscription(
-        self, caller: Caller, subscription: StreamSubscription, queue: str, params: frames.SubscribeIn, body_bytes: int
+        self, pools: Pools, subscription: StreamSubscription, queue: str, params: frames.SubscribeIn, body_bytes: int
     ) -> None:
+        caller = pools.caller
         started_s = time.monotonic()
         form = self.encoding.form
         response = {}
-        if params.return_after_ms is not UNSET and not params.consumer:  # its leases are found by the name
+        if params.return_after_ms is not UNSET and not params.consumer:  # only a name identifies the leases later
             params.consumer = response["consumer"] = f"stream-{secrets.token_hex(8)}"
         try:
             if time_slice.is_used_up():
@@ -154,7 +149,7 @@ class Stream(Channel):
                 subscription.refresh()
             lookup = submit_with(caller.submitter, caller.reservation, None, GetQueue(queue))
             found = (await caller.traced(SUBSCRIBE, lookup)).outcome
-            self._check_capacity(caller)
+            self._check_capacity(pools)
         except Exception as error:
             subscription.end()
             self.write("error", subscription.id, caller.refuse(SUBSCRIBE, error, started_s))
@@ -174,16 +169,19 @@ class Stream(Channel):
                 if settings.fifo and not receive.one_per_group:
                     receive = replace(receive, bytes_max=PIECE_BYTES)
                 source = Source(receive, form == MSGPACK, params.body_json, found.created_ms, lease_s)
-                join_pool(caller, subscription, source, may_share=not settings.groups)
+                pools.join(subscription, source, may_share=not settings.groups)
         finally:
             self.end_request(body_bytes)
 
-    def _check_capacity(self, caller: Caller) -> None:
-        """Raise `Problem` if there are too many subscriptions. One can cost as much as a connection's long poll."""
+    def _check_capacity(self, pools: Pools) -> None:
+        """Raise `Problem` if there are too many subscriptions.
+
+        The limit on connections also limits subscriptions, because a subscription can cost as much as a long poll.
+        """
         limit = self._settings.connections_max
-        if caller.subscriptions >= limit:
+        if pools.subscription_count >= limit:
             raise _too_many_subscriptions("One access key on this node", limit)
-        if caller.meter.subscriptions >= 2 * limit:
+        if pools.caller.meter.subscriptions >= 2 * limit:
             raise _too_many_subscriptions("This node", 2 * limit)
 
     def end_subscriptions(self) -> None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from abc import abstractmethod
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 from aiohttp import web
 
@@ -19,20 +20,40 @@ from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
+from trimaran.api.stream.batches import Batcher
 from trimaran.api.stream.callers import TRACER, Caller
+from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.departures import Departures
 from trimaran.api.stream.paused_pools import PausedPools
+from trimaran.api.stream.pools import Pools
 from trimaran.api.stream.websocket import CloseCode
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
-
-if TYPE_CHECKING:
-    from trimaran.api.stream.stream import Stream
 
 CHECK_S = 1.0
 """How often idle streams are checked for silence, for revoked keys and for paused subscriptions."""
 SILENCE_CHECK_ROUNDS = 3
 """Only every third check looks at each stream, which takes milliseconds if there are thousands."""
+
+
+class Shared(NamedTuple):
+    """The objects that the streams of one caller share."""
+
+    caller: Caller
+    batcher: Batcher
+    pools: Pools
+
+
+class OpenStream(Channel):
+    """The part of a stream that the periodic checks and the shutdown use."""
+
+    opened_s: float
+    shared: Shared | None = None
+    """None until the stream is authenticated."""
+
+    @abstractmethod
+    def end_subscriptions(self) -> None:
+        """End all subscriptions without notifying the client."""
 
 
 class Streams:
@@ -42,10 +63,10 @@ class Streams:
         self._app = app
         self._meter = app[METER]
         self._settings = app[SETTINGS]
-        self.open: set[Stream] = set()
+        self.open: set[OpenStream] = set()
         self.is_draining = self.is_closing = False
         """Whether subscriptions are refused, and whether all requests are."""
-        self._callers: dict[object, Caller] = {}
+        self._callers: dict[object, Shared] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._checks: asyncio.Task[None] | None = None
         self._refreshing: dict[Caller, asyncio.Task[None]] = {}
@@ -59,7 +80,7 @@ class Streams:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def add(self, stream: Stream) -> None:
+    def add(self, stream: OpenStream) -> None:
         """Register a new stream."""
         self.open.add(stream)
         self._meter.streams += 1
@@ -69,27 +90,28 @@ class Streams:
         elif self._checks is None:
             self._checks = asyncio.get_running_loop().create_task(self._check_periodically())
 
-    def remove(self, stream: Stream, code: CloseCode) -> None:
+    def remove(self, stream: OpenStream, code: CloseCode) -> None:
         """Forget a closed stream, and its caller if it was the last."""
         self.open.remove(stream)
         self._meter.streams -= 1
         self._meter.stream_closes[int(code)] += 1
-        if (caller := stream.caller) is not None:
+        if stream.shared is not None:
+            caller = stream.shared.caller
             caller.streams.remove(stream)
             if not caller.streams:
                 del self._callers[caller.grant.key or caller.reservation.account]
 
-    def caller_for(self, request: web.Request, grant: Grant) -> Caller:
-        """Return the caller of an authenticated upgrade request."""
+    def shared_by(self, request: web.Request, grant: Grant) -> Shared:
+        """Return the caller of an authenticated upgrade request, with its batches and pools."""
         reservation = reservation_of(request).sibling()
         reservation.transfer_to(grant.owner or reservation_of(request).address)
         identity = grant.key or reservation.account
-        caller = self._callers.get(identity)
-        if caller is None:
+        if identity not in self._callers:
             confirmed = grant if grant.error is None else Grant(grant.key)
-            caller = self._callers[identity] = Caller(self._app, confirmed, reservation, self.start)
+            caller = Caller(self._app, confirmed, reservation, self.start)
             caller.tracer = request.get(TRACER)
-        return caller
+            self._callers[identity] = Shared(caller, Batcher(caller), Pools(caller))
+        return self._callers[identity]
 
     async def _check_periodically(self) -> None:
         rounds = 0
@@ -104,7 +126,7 @@ class Streams:
 
     def check_callers(self) -> None:
         """Close the streams whose keys are no longer valid, even if they are idle."""
-        for caller in self._callers.values():
+        for caller, _, _ in self._callers.values():
             if (
                 not caller.is_current()
                 and caller.client.shard_0.access_index() is not None
@@ -114,7 +136,9 @@ class Streams:
 
     def check_pools(self, now_s: float) -> None:
         """Keep the queues of paused subscriptions alive, and end the subscriptions whose queues have been deleted."""
-        self._paused_pools.check((pool for caller in self._callers.values() for pool in caller.pools.values()), now_s)
+        self._paused_pools.check(
+            (pool for each in self._callers.values() for pool in each.pools.by_key.values()), now_s
+        )
 
     async def _refresh(self, caller: Caller) -> None:
         with contextlib.suppress(Problem, ClusterError):  # the streams are closed, or the next check tries again
@@ -127,7 +151,7 @@ class Streams:
         for stream in list(self.open):
             if time_slice.is_used_up():
                 await time_slice.wait_for_next()
-            if stream.caller is None and stream.opened_s < opened_before_s:
+            if stream.shared is None and stream.opened_s < opened_before_s:
                 stream.close(CloseCode.UNAUTHORIZED, no_key())
             elif stream.is_open:
                 stream.check_silence(now_s)

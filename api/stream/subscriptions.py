@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.frames import CREDIT_MAX, SUBSCRIPTIONS_MAX
 from trimaran.cluster.presence import Announcer, Consumer
 
-if TYPE_CHECKING:
-    from trimaran.api.stream.pools import Pool
+
+class Supplier(Protocol):
+    """The source of a subscription's messages: a pool (`api.stream.pools`)."""
+
+    def offer(self, subscription: StreamSubscription, credit: int) -> None:
+        """Set the number of messages that the subscription can take now."""
+
+    def remove(self, subscription: StreamSubscription) -> None:
+        """Stop the deliveries to the subscription."""
 
 
 class Subscriptions(dict[int, "StreamSubscription"]):
@@ -51,7 +58,7 @@ class StreamSubscription:
         self.credit = min(credit, CREDIT_MAX)
         self._announcer = announcer
         self._is_announced = False
-        self.pool: Pool | None = None
+        self.pool: Supplier | None = None
         self.offered = 0
         """The credit that the pool may use: all of it, or none while the client is not reading or not responding."""
         self.consumer: Consumer | None = None

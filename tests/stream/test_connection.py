@@ -336,7 +336,7 @@ async def test_closed_stream_leaves_no_reference_cycle(node: Gateway) -> None:
             await peer.call("ack", "jobs", receipts(await peer.messages(1, 1)))
             await peer.refusal("send", "missing", {"body": "a"})
             await peer.refusal("ack", "missing", {"receipts": ["1000000000000000f1"]})
-            [references] = [(weakref.ref(each), weakref.ref(each.caller)) for each in streams_of(node).open]
+            [references] = [(weakref.ref(each), weakref.ref(each.shared.caller)) for each in streams_of(node).open]
         await until(lambda: not any(reference() for reference in references))
     finally:
         gc.enable()

@@ -6,7 +6,7 @@ import pytest
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.validated_requests import ask, send
 from tests.stream.peer import JSON, MSGPACK, bodies, connect, counts, receipts, streams_of, until
-from trimaran.api.stream import callers
+from trimaran.api.stream import batches
 from trimaran.api.stream.frames import FEATURES, LIMITS
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.send import Send
@@ -196,18 +196,18 @@ async def test_stream_batch_with_an_unknown_outcome_is_not_repeated(node: Gatewa
 async def test_stream_ack_without_an_id_waits_for_a_send_unless_it_frees_a_message(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, settings: dict, is_held: bool, is_released_by_send: bool
 ) -> None:
-    monkeypatch.setattr(callers, "ACK_HOLD_S", 3600)
+    monkeypatch.setattr(batches, "ACK_HOLD_S", 3600)
     await ask(node, "PUT", "/v1/queues/q", settings)
     async with connect(node) as peer:
         await peer.subscribe(1, "q")
         await peer.call("send", "q", {"body": "a"})
         await peer.write(["ack", 0, "q", receipts(await peer.messages(1, 1))])
         [stream] = streams_of(node).open
-        await until(lambda: stream.caller._held_acks or isinstance(node.client.asked[-1], Ack))
+        await until(lambda: stream.shared.batcher._held_acks or isinstance(node.client.asked[-1], Ack))
         assert await counts(node, "q") == (0, is_held)
         if is_released_by_send:
             await peer.call("send", "jobs", {"body": "b"})
         elif is_held:
-            stream.caller._hold_timer._run()
+            stream.shared.batcher._hold_timer._run()
         await until(lambda: not stream.in_flight)
         assert await counts(node, "q") == (0, 0)

@@ -13,7 +13,7 @@ from trimaran.storage.operations.receive import Receive
 
 
 def pools(node: Gateway) -> list:
-    return [pool for caller in streams_of(node)._callers.values() for pool in caller.pools.values()]
+    return [pool for each in streams_of(node)._callers.values() for pool in each.pools.by_key.values()]
 
 
 async def test_credit_limits_deliveries_and_only_credit_frames_raise_it(node: Gateway) -> None:
