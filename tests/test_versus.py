@@ -9,6 +9,7 @@ from benchmarks.versus import __main__ as versus
 from benchmarks.versus import nats, rabbitmq, stream
 from benchmarks.versus.loads import LOADS, Figures
 from benchmarks.versus.report import BEGIN, END, Found, drawing, tables, write_into
+from benchmarks.versus.targets import RATIOS_MIN, verdicts
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 
@@ -44,6 +45,21 @@ def test_report_replaces_the_results_and_keeps_the_page_text(tmp_path: Path, fou
 def test_report_of_a_single_system_has_no_comparison(found: Found) -> None:
     del found["Trimaran 1.0"]
     assert "×" not in tables(found, LOADS)
+
+
+def test_targets_compare_with_the_faster_of_rabbitmq_and_nats(found: Found) -> None:
+    found["NATS 2.15"] = {load.name: [figures(6000.0)] * 2 for load in LOADS}
+    found["Redis 7.0"] = {load.name: [figures(90_000.0)] * 2 for load in LOADS}
+    lines = verdicts(found, [load for load in LOADS if load.is_target])
+    assert len(lines) == len(RATIOS_MIN)
+    assert "single sends, 1 connection: 1.00 (target: at least 0.8, met)" in lines
+    assert "single sends, 512 connections: 1.00 (target: at least 1.2, missed)" in lines
+
+
+@pytest.mark.parametrize("absent", ["Trimaran 1.0", "RabbitMQ 3.10.8"])
+def test_targets_are_skipped_without_a_comparison(found: Found, absent: str) -> None:
+    del found[absent]
+    assert verdicts(found, LOADS) == []
 
 
 @pytest.mark.parametrize(("failures", "expected"), [(2, [1, 2, 3]), (3, [1])])

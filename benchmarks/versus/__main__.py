@@ -33,6 +33,7 @@ from benchmarks.versus.redis import Redis
 from benchmarks.versus.report import Found, around, drawing, machine, tables, write_into
 from benchmarks.versus.servers import Missing
 from benchmarks.versus.system import System
+from benchmarks.versus.targets import verdicts
 from benchmarks.versus.trimaran import Trimaran
 
 SYSTEMS: dict[str, type[System]] = {"trimaran": Trimaran, "rabbitmq": RabbitMQ, "nats": Nats, "redis": Redis}
@@ -154,6 +155,8 @@ def main() -> None:
         f"client. Python {platform.python_version()}. Alternating rounds: {rounds}.\n\n{tables(found, loads)}{idle}"
     )
     print(text)
+    for line in verdicts(found, loads):
+        print_progress(line)
     if options.page:
         write_into(options.page, text, drawing(found, loads))
     others = [each.other_cores for results in found.values() for figures in results.values() for each in figures]

@@ -56,12 +56,12 @@ class Load(NamedTuple):
 
 
 _SINGLE_RECEIVES = Load("single receive and ack, 64 connections", "receive", 64, has_new_queue=True, filled_with=40_000)
-_PACED = Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True)
+_PACED = Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True, is_target=True)
 LOADS = (
     Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_target=True),
     Load("pipelined single sends, 1 stream", "send", 1, 64, has_new_queue=True, via="stream", is_target=True),
-    Load("single sends, 64 connections", "send", 64),
-    Load("single sends, 512 connections", "send", 512),
+    Load("single sends, 64 connections", "send", 64, is_target=True),
+    Load("single sends, 512 connections", "send", 512, is_target=True),
     Load("sends in batches of 256", "send", 8, 256, has_new_queue=True),
     Load("receive and ack in batches of 256", "receive", 8, 256),
     _SINGLE_RECEIVES,
@@ -70,7 +70,7 @@ LOADS = (
     ),
     _SINGLE_RECEIVES._replace(name="single receive and ack, 64 streams", via="stream", is_target=True),
     _PACED,
-    _PACED._replace(name="1,000 a second, from send to receive, streams", via="stream", is_target=True),
+    _PACED._replace(name="1,000 a second, from send to receive, streams", via="stream"),
 )
 FILLERS = 8
 WARM_MESSAGES = 10_000

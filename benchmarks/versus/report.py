@@ -93,11 +93,16 @@ def _rate(load: Load, rounds: list[Figures]) -> str:
     return f"{limit}{brief(middle)} ({brief(low)}–{brief(high)})"
 
 
-def _ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> str:
+def speed_ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> float:
+    """Return the median ratio of paired rounds. Above 1, Trimaran is faster."""
     pairs = zip(ours, theirs, strict=False)  # a peer may have failed in a later round
     if load.work == "pace":
-        return f"{median(their.p50_ms / our.p50_ms for our, their in pairs):.2f} ×"
-    return f"{median(our.per_s / their.per_s for our, their in pairs):.2f} ×"
+        return median(their.p50_ms / our.p50_ms for our, their in pairs)
+    return median(our.per_s / their.per_s for our, their in pairs)
+
+
+def _ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> str:
+    return f"{speed_ratio(load, ours, theirs):.2f} ×"
 
 
 def _cost(_: Load, rounds: list[Figures]) -> str:
