@@ -3,6 +3,7 @@ site_description: A durable message queue, replicated with Raft
 strict: true
 use_directory_urls: false
 exclude_docs: /generate/
+hooks: [docs/generate/site_hooks.py]
 
 theme:
   name: material
@@ -15,6 +16,9 @@ markdown_extensions:
   - toc: {permalink: true, toc_depth: 3}
   - pymdownx.superfences:
       custom_fences:
+        - name: diagram  # plain text that must not wrap; it needs no script
+          class: diagram
+          format: !!python/name:pymdownx.superfences.fence_code_format
         - name: mermaid
           class: mermaid
           format: !!python/name:pymdownx.superfences.fence_code_format
@@ -31,6 +35,7 @@ nav:
   - Start:
       - start/quickstart.md
       - start/webhooks.md
+      - start/examples.md
       - start/concepts.md
       - start/guarantees.md
       - start/comparison.md
@@ -57,10 +62,11 @@ nav:
       - use/sqs.md
       - use/sns.md
       - Integrations:
+          - use/adapters.md
           - use/celery.md
-          - use/django.md
           - use/dramatiq.md
           - use/taskiq.md
+          - use/django.md
           - use/fastapi.md
           - use/laravel.md
           - use/spring.md

@@ -119,6 +119,17 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Total size of the headers": size(endpoints.HEADERS_BYTES_MAX),
         "Earlier secrets that still sign": push.OLD_SECRETS_MAX,
     },
+    "Workflows": {
+        "Steps, chains and groups": limits.WORKFLOW_NODES_MAX,
+        "The same, in one upload request": limits.BATCH_MESSAGES_MAX,
+        "Nesting depth of chains and groups": limits.WORKFLOW_DEPTH_MAX,
+        "Queues": limits.WORKFLOW_QUEUES_MAX,
+        "Result of a step": size(limits.WORKFLOW_RESULT_BYTES_MAX),
+        "`name` of a workflow or a step": size(limits.WORKFLOW_NAME_BYTES_MAX),
+        f"History of a finished workflow, once its queue keeps {size(limits.WORKFLOW_KEPT_BYTES_MAX)} of them": (
+            duration(limits.WORKFLOW_KEPT_MS_MIN)
+        ),
+    },
     "SQS and SNS": {
         "SQS message with its attributes, or a whole batch": size(sqs.MESSAGE_BYTES_MAX),
         "Attributes of an SQS message": sqs.ATTRIBUTES_MAX,

@@ -9,7 +9,7 @@ from markdown.extensions.toc import slugify
 ROOT = Path(__file__).parents[2]
 FOLDERS = ("api", "benchmarks", "cluster", "deploy", "docs", "examples", "storage", "tests", "trimaran")
 SUFFIXES = {"", ".cfg", ".conf", ".html", ".js", ".md", ".py", ".service", ".sh", ".toml", ".yaml", ".yml"}
-TOP_PAGES = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md")
+TOP_PAGES = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md")
 
 
 def exists(base, link):
@@ -28,11 +28,25 @@ def test_links_in_top_level_pages_resolve(page):
     assert [link for link in links if not exists(ROOT, page + link if link.startswith("#") else link)] == []
 
 
-def test_readme_links_to_every_manual_page():
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    pages = [str(path.relative_to(ROOT)) for path in ROOT.glob("docs/*/*.md")]
+def test_readme_leads_to_every_manual_page_through_the_home_page():
+    assert "](docs/index.md)" in (ROOT / "README.md").read_text(encoding="utf-8")
+    home = (ROOT / "docs/index.md").read_text(encoding="utf-8")
+    pages = [str(path.relative_to(ROOT / "docs")) for path in ROOT.glob("docs/*/*.md")]
     assert len(pages) > 20
-    assert [page for page in pages if f"]({page})" not in readme] == []
+    assert [page for page in pages if f"]({page})" not in home] == []
+
+
+def test_home_page_has_the_sample_of_the_readme():
+    """tests/examples runs the README's sample."""
+    (sample,) = re.findall(r"```python\n.*?```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+    assert sample in (ROOT / "docs/index.md").read_text(encoding="utf-8")
+
+
+def test_examples_page_links_to_every_example():
+    page = (ROOT / "docs/start/examples.md").read_text(encoding="utf-8")
+    names = [path.name for path in (ROOT / "examples").glob("[a-z]*")]
+    assert len(names) > 5
+    assert [name for name in names if f"](../../examples/{name}" not in page] == []
 
 
 def test_mentioned_manual_pages_exist():
