@@ -19,9 +19,6 @@ markdown_extensions:
         - name: diagram  # plain text that must not wrap; it needs no script
           class: diagram
           format: !!python/name:pymdownx.superfences.fence_code_format
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
 
 # In strict mode, every warning fails the build.
 validation:

@@ -230,3 +230,27 @@ def test_tests_wait_on_conditions_and_never_sleep() -> None:
         and not (node.args and ast.unparse(node.args[0]) in ("POLL_S", "0"))
     ]
     assert not sleeps, "wait for a condition, or step a clock"
+
+
+REFERENCE = re.compile(rf"`(?:trimaran[./])?((?:{'|'.join(PACKAGES)})[./][\w./]+)`")
+NOT_MODULES = {"storage.key"}
+
+
+def exists(reference: str) -> bool:
+    """Whether a path exists, or a dotted name is that of a module or of a word in a module."""
+    if "/" in reference:
+        return (ROOT / reference).exists()
+    place = ROOT
+    for part in reference.split("."):
+        source = place / "__init__.py" if place.is_dir() else place.with_suffix(".py")
+        if not any(each.exists() for each in (place / part, place / f"{part}.py")):
+            return source.exists() and part in re.findall(r"\w+", source.read_text())
+        place /= part
+    return True
+
+
+def test_docs_and_comments_refer_to_modules_that_exist() -> None:
+    texts = [*SOURCES, *ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
+    found = {(name_of(path), name) for path in texts for name in REFERENCE.findall(path.read_text())}
+    assert found
+    assert not {(place, name) for place, name in found if name not in NOT_MODULES and not exists(name)}

@@ -499,7 +499,7 @@ class MemorySnapshot:
 
 
 class MemoryInstaller:
-    """Implements `storage.base.protocols.Install`."""
+    """Implements `storage.base.protocols.SnapshotInstaller`."""
 
     def __init__(self, store: MemoryStore) -> None:
         self._store = store
