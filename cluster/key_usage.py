@@ -46,7 +46,8 @@ class KeyUsage:
             return
         try:
             with self._path.open("ab") as file:
-                file.write(b"\n" + msgspec.json.encode(later))  # the line break first: it also ends a torn line
+                # The line break comes before the record, so that it also ends a line that a crash has torn.
+                file.write(b"\n" + msgspec.json.encode(later))
                 is_full = file.tell() > FILE_BYTES_MAX
             if is_full:
                 self.last_ms = dict(heapq.nlargest(KEPT, self.last_ms.items(), key=itemgetter(1)))

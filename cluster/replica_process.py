@@ -332,7 +332,8 @@ class ReplicaProcess:
         self._adopt_level(report.level)
         if report.leader not in (None, self._name) and self._stopping is not None and not self._stopping.done():
             self._stopping.set_result(None)
-        if not self._scheduled:  # otherwise this tick has scheduled the next, which must remain a full one
+        # If a tick is scheduled already, it must remain a full tick.
+        if not self._scheduled:
             decision_s = time.monotonic() + FENCED_POLL_S if report.fenced is not None else inf
             self._wake_at(min(self._lifecycle.next_wakeup(), self._gateways.next_wakeup(), decision_s))
 
@@ -518,7 +519,8 @@ class ReplicaProcess:
     def _removed(self, reason: str) -> None:
         """Stop serving, because a member has reported that this replica was removed."""
         if not self._replica.engine.is_removed:
-            if not self._config.replica:  # for the replica of a data shard, this is how every move ends
+            # For the replica of a data shard, removal is no error: every move ends with one.
+            if not self._config.replica:
                 _log.error("this node was removed from the cluster and has stopped serving", cause=reason)
             self._replica.mark_removed()
             self._tick_soon()

@@ -197,7 +197,8 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
 
 def _is_final_refusal(outcome: Outcome) -> bool:
     """Whether this refusal reaches the client. If so, a delayed copy of the operation must not succeed afterwards."""
-    return type(outcome) is Refused and outcome.code != TARGETS_CHANGED  # the leader routes that publish again
+    # `TARGETS_CHANGED` never reaches the client: the leader routes the publish again.
+    return type(outcome) is Refused and outcome.code != TARGETS_CHANGED
 
 
 def _has_effect(outcome: Outcome) -> bool:

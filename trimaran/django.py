@@ -87,7 +87,8 @@ class TrimaranBackend(BaseTaskBackend):
         options["attributes"] = {ATTRIBUTE: json.dumps(facts)}
         result = to_result(self, facts | {"args": list(args), "kwargs": dict(kwargs)}, "", "READY", task)
         sender = self.app.tasks[PLAIN if self.app.register(task).timeout_s is None else TIMED]
-        encoded = json.dumps([task.module_path, result.args, result.kwargs])  # Keys become text.
+        # The round trip through JSON turns the keys of dictionaries into text.
+        encoded = json.dumps([task.module_path, result.args, result.kwargs])
         call = json.loads(encoded, parse_constant=_refuse_constant)
         queue = sanitize_name(task.queue_name)
         outbox = self.options.get("OUTBOX")

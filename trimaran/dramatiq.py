@@ -177,7 +177,9 @@ class _Consumer(Consumer):
                     await self._intake.refill()
                     await asyncio.sleep(ACK_INTERVAL_S)
             finally:
-                self._is_acking = False  # A thread that still saw True has appended its message, so check again.
+                # A thread that still saw True has appended its message without waking the loop,
+                # so the outer loop checks again.
+                self._is_acking = False
 
     async def _ack_finished(self) -> None:
         while self._finished:

@@ -175,7 +175,7 @@ class Channel(Topology):
             message = self._prefetcher.fetched.pop(receipt, None)
             if message is None:  # An earlier callback cancelled this message's consumer.
                 continue
-            if message.is_lost:  # Another consumer may have it by now.
+            if message.is_lost:  # Another consumer may have the message by now.
                 LOOP.start(self._prefetcher.resume())
                 continue
             self._prefetcher.unsettled[receipt] = message

@@ -102,7 +102,9 @@ class TrimaranBroker(AsyncBroker, Aliased):
                     wakeup.clear()
                     await wakeup.wait()
                     continue
-                intake.forget(message)  # taskiq limits its running tasks. The lease of a task that it drops expires.
+                # The intake need not track the message, because taskiq limits its own running tasks. If taskiq drops
+                # the task, its lease expires.
+                intake.forget(message)
                 self.in_flight[message.key] = message
                 ackable = AckableMessage(data=from_body(message), ack=partial(_ack, intake, message))
                 del message
@@ -176,7 +178,8 @@ class TrimaranResults(AsyncResultBackend[Any]):
         message = self._broker.in_flight.get(task_id)
         if message is not None and (message.is_held or message.is_lost):
             if progress := self._progress.get(message):
-                with suppress(ValueError):  # If both do not fit, the result takes precedence.
+                # If the result and the progress do not both fit into a note, only the result is stored.
+                with suppress(ValueError):
                     note = to_note(f'{note[:-1]},"progress":{progress}}}'.encode())
             message.result = note
         else:
@@ -188,7 +191,8 @@ class TrimaranResults(AsyncResultBackend[Any]):
         except NotFound:
             await self._late.create(history=(await self._broker.queue.info())["settings"]["history_ms"] / 1000)
             await self._late.send(note, key=task_id)
-        # Workers may ack each other's results. Taking two also clears those that a crashed worker left.
+        # An ack with a note stores the result. Workers may ack each other's results, and taking two also clears those
+        # that a crashed worker left.
         await asyncio.gather(*(each.ack(each.body) for each in await self._late.receive_batch(2, wait=0)))
 
     async def is_result_ready(self, task_id: str) -> bool:
@@ -221,7 +225,8 @@ class TrimaranResults(AsyncResultBackend[Any]):
                 if queue is not self._late:  # A key for the task queue alone is enough unless tasks are acked early.
                     raise
                 continue
-            if status.get("note", "").startswith('{"progress":'):  # It has no result.
+            # Such a note only reports progress, and must not be taken for a result.
+            if status.get("note", "").startswith('{"progress":'):
                 del status["note"]
             if "note" in status or status["state"] == "dead" or status["fate"]["event"] not in ("acked", "forgotten"):
                 return status

@@ -181,7 +181,8 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
     if isinstance(operation, PutTopic):
         old = {name: value for name, value in old.items() if name in new}
     if isinstance(operation, PutQueue) and operation.instead_of is None and old.get("paused"):
-        new["paused"] = True  # replacing all settings does not end a pause
+        # Replacing all settings does not end a pause, so the audit record must not say that it does.
+        new["paused"] = True
     names = [name for name in new | old if old.get(name) != new.get(name)]
     if isinstance(operation, PutQueue) and not old:
         defaults = _settings(QueueSettings())
@@ -190,7 +191,8 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
         names = [name for name in names if (old or new)[name]]
     details = list[Detail]()
     size = 0
-    for name in sorted(names, key=lambda name: "." in name):  # many labels must not displace a setting
+    # Settings come before labels, whose names have a dot, so that many labels cannot use up the size limit.
+    for name in sorted(names, key=lambda name: "." in name):
         if size >= DETAILS_BYTES_MAX:
             return (*details, Detail("more", new=str(len(names) - len(details))))
         details.append(Detail(name[:VALUE_CHARACTERS_MAX], _text(old, name), _text(new, name)))

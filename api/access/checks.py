@@ -72,7 +72,7 @@ def is_from_browser(request: web.Request) -> bool:
 
 def _has(request: web.Request, names: tuple[istr, ...]) -> bool:
     headers = request.headers
-    for name in names:  # noqa: SIM110 - every keyless request runs this, and `any` would dominate its cost
+    for name in names:  # noqa: SIM110 - every request without an access key runs this loop, and `any` is slower
         if name in headers:
             return True
     return False

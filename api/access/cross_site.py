@@ -14,8 +14,9 @@ def reject_cross_site(request: web.Request) -> None:
     site = request.headers.get("Sec-Fetch-Site")
     origin = request.headers.get("Origin")
     if site is None and origin is None:
-        return  # not a browser
-    is_own = _is_own_origin(request, origin) if site is None else site in ("same-origin", "none")  # none: by the user
+        return  # browsers send at least one of these headers
+    # The value "none" means that the user started the request, for example from a bookmark.
+    is_own = _is_own_origin(request, origin) if site is None else site in ("same-origin", "none")
     if not is_own:
         raise _foreign_page()
 

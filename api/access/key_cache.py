@@ -100,7 +100,8 @@ class KeyCache:
         except ClusterError:
             return False  # the request was authorized, and losing the leader is no reason to withhold its response
         except asyncio.CancelledError:
-            if isinstance(operation, Receive):  # with an idempotency key, a retry gets the same lease instead
+            # Only a receive without an idempotency key is released. With a key, the client's retry gets the same lease.
+            if isinstance(operation, Receive):
                 self._client.release_messages(operation, outcome)
             raise
         if isinstance(inner, Receive):
@@ -160,13 +161,15 @@ class KeyCache:
 
     async def _refetch(self) -> None:
         await asyncio.sleep(self._refetched_s + REFETCH_INTERVAL_S - time.monotonic())
-        self._refetching, self._refetched_s = None, time.monotonic()  # later callers need a later fetch
+        # A caller that arrives from now on starts another refetch, because its key may be newer than this fetch.
+        self._refetching, self._refetched_s = None, time.monotonic()
         await self._fetch_once()
 
     async def _fetch_once(self) -> None:
         reply = await self._client.submit(ListAccessKeys(), timeout_ms=self._timeout_ms)
         assert not isinstance(reply.outcome, Refused), "this query is never refused"
-        if reply.outcome.changed_index > self._key_set.changed_index:  # otherwise keep the throttle's counts
+        # An unchanged key set is kept, because a new one would reset the counts of its throttle.
+        if reply.outcome.changed_index > self._key_set.changed_index:
             self._key_set = self._read(reply.outcome)
             sealed = {key.sealed for key in reply.outcome.keys}
             self._opened = {each: key for each, key in self._opened.items() if each in sealed}
@@ -180,7 +183,8 @@ class KeyCache:
         try:
             outcome = (await self._client.read_local(ListAccessKeys(), timeout_ms=self._timeout_ms)).outcome
         except ClusterError:
-            return self._key_set._replace(error=error)  # the node can then report only this error
+            # Without its replica, the node has no data to reveal, and can report only this error.
+            return self._key_set._replace(error=error)
         if isinstance(outcome, AccessKeyList) and outcome.changed_index > self._key_set.changed_index:
             return self._read(outcome, error)
         return self._key_set._replace(error=error)

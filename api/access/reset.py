@@ -83,7 +83,8 @@ class AccessReset:
         elif request.id != self._done:
             await self._reset(request)
             self._done = request.id
-        if reset_files.read_request(self._data) == request:  # otherwise a newer request has replaced it
+        # Keep the file if a newer request has replaced the one that was just carried out.
+        if reset_files.read_request(self._data) == request:
             (self._data / REQUEST_FILE).unlink()
 
     async def _reset(self, request: ResetRequest) -> None:

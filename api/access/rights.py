@@ -100,10 +100,12 @@ class Grant(NamedTuple):
         """
         if self.key is None:
             return operation
-        if isinstance(operation, Receive):  # it counts only through the index of its filter
+        # A receive counts towards a per-key limit only if it has a filter, which needs an index.
+        if isinstance(operation, Receive):
             return msgspec.structs.replace(operation, owner=self.key.id) if operation.filter else operation
         fields = operation.__struct_fields__
-        if "owner" in fields and ADMIN not in self.key.roles:  # resources created by admins count towards no quota
+        # Resources that an admin key creates count towards no quota, so they get no owner.
+        if "owner" in fields and ADMIN not in self.key.roles:
             operation = msgspec.structs.replace(operation, owner=self.key.id)
         if (
             "patterns" in fields

@@ -36,7 +36,7 @@ class FailedSignIns:
         """Count a failed sign-in for this key id, and wait until the response may be sent."""
         address = reservation_of(request).address
         request.app[METER].record_refusal("failed-sign-in")
-        # A client that has swapped its id and its secret presents a valid secret here.
+        # Write only a well-formed id to the log: a client that has swapped its id and its secret sends the secret here.
         self._warning.warn(address=address, key=key_id if has_form_of_id(key_id) else "(not a key id)")
         now_s = time.monotonic()
         if now_s - self._since_s > FORGET_S or len(self._failures) > REMEMBERED_MAX:

@@ -109,7 +109,8 @@ class SigningKeys:
 
     async def _find_or_create(self, timeout_ms: int) -> SigningKey:
         can_seal = await self._fetch(timeout_ms)
-        for _ in range(2):  # an unsealed key is ignored if the level has just been raised
+        # A second attempt is needed if the level has just been raised, because an unsealed key is then ignored.
+        for _ in range(2):
             if self._usable_key() is not None:
                 break
             new = await asyncio.to_thread(generate_key)

@@ -97,7 +97,7 @@ class Call:
         reply = await self.submit(operation, block, idempotency_key)
         if isinstance(reply.outcome, Refused):
             raise refused(reply.outcome)
-        return reply  # type: ignore[return-value]  # not a refusal: see above
+        return reply  # type: ignore[return-value]  # the check above has excluded a refusal
 
     def idempotency_key(self, part: str) -> IdempotencyKey | None:
         """Return the idempotency key for one part of this call, or None if the client sent no invocation id."""

@@ -119,7 +119,8 @@ async def _handle(request: web.Request) -> web.Response:
         else:
             params = dialect.read(action, content)
         result = await _dispatch(request, sender.grant, body, dialect, action, params)
-        if reservation_of(request).size > INLINE_BYTES:  # a large response: encode it in a thread
+        # Encode a large response in a thread, so that it does not block the event loop.
+        if reservation_of(request).size > INLINE_BYTES:
             rendered = await asyncio.to_thread(dialect.render_response, action, result, request_id)
         else:
             rendered = dialect.render_response(action, result, request_id)
@@ -142,7 +143,8 @@ async def _handle(request: web.Request) -> web.Response:
     if refusal is not None:
         response[PROBLEM] = refusal.shape
     request.app[AUDIT].record(request, response.status, "" if refusal is None else refusal.shape)
-    del refusal  # its traceback refers to this frame; the cycle would keep the body alive until a collection
+    # The error's traceback refers to this frame. That cycle would keep the body in memory until a garbage collection.
+    del refusal
     return response
 
 

@@ -77,7 +77,7 @@ async def read_charts(visit: Visit, path: str, *, is_dead_letter_queue: bool = F
     except Problem as problem:
         if problem.status == 400:
             raise
-        # this node is behind the leader, or its replica is damaged
+        # This node is behind the leader, or its replica is damaged.
         return Charts(span, empty_reason=problem.document["detail"])
     except ClusterError as error:
         return Charts(span, empty_reason=formatting.sentence(error.detail))

@@ -125,7 +125,7 @@ async def _ack_note(visit: Visit, queue: str, message_id: str) -> str:
     """Return the note of an acked message, such as the status of a push request, if the visitor may read it."""
     try:
         found = await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id)
-    except Problem:  # it has expired since its history was read
+    except Problem:  # the message's history has expired since it was read
         return ""
     return "" if found is None else found.get("note", "")
 
@@ -189,7 +189,7 @@ async def _histories(visit: Visit, queue: str, history: HistoryOut) -> list[tupl
             before = await visit.get(
                 path_of(arrival["queue"], "messages", arrival["message_id"], "history"), returns=HistoryOut
             )
-        except Problem:  # that queue was deleted, or the key does not cover it
+        except Problem:  # the next queue was deleted, or the access key does not cover it
             break
         histories.insert(0, (arrival["queue"], before))
     return histories

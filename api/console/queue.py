@@ -42,7 +42,8 @@ async def show(visit: Visit) -> web.Response:
     if not visit.may(Right.READ):
         return await visit.render("queue.html", **summary, messages=None)
     filters = {each: params[each] for each in _FILTERS if params.get(each)}
-    if "reason_type" in params:  # the type of an empty reason is empty
+    # Unlike the other filters, this one may be empty: it then selects the messages with an empty reason.
+    if "reason_type" in params:
         filters["reason_type"] = params["reason_type"]
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
 
@@ -138,10 +139,12 @@ async def _summary(visit: Visit) -> dict[str, Any]:
         )
         pushed = [each for each in await visible_targets(visit.request) if each.queue == name]
     except ClusterError:
-        queues, stuck, pushed = Queues(), StuckWork(), []  # the leader has supplied the rest of the page
-    # GET /v1/problems lists only ten queues per kind of problem, so it might omit this one.
+        # Show the page without these problems. The leader has already supplied the rest of it.
+        queues, stuck, pushed = Queues(), StuckWork(), []
+    # Find the queue's problems here. GET /v1/problems lists only ten queues per kind of problem, and might omit it.
     found = problems_of(queues, name, now_ms, stuck)
-    if failing := list(target_problems(pushed)):  # this explains the backlog
+    # A failing push target explains the backlog, so its finding replaces the one about the backlog.
+    if failing := list(target_problems(pushed)):
         found = sort_by_severity([*failing, *(each for each in found if each.code != "queue-waits")])
     target = queues.by_name.get(queue["settings"]["dead_letter_queue"])
     is_dead_letter_queue = name in queues.sources

@@ -23,7 +23,8 @@ async def show(visit: Visit) -> web.Response:
     if reference is not None:  # the message page also works for a message that has left its queue
         return visit.redirect(f"/console/queues/{reference[1]}/messages/{reference[2]}")
     workflow_id, _, queue = text.partition(":")
-    if await find_workflow(visit, queue, workflow_id):  # otherwise it may be a key, such as order:7
+    # Text of this form may also be a message's key, such as order:7, so redirect only if the workflow exists.
+    if await find_workflow(visit, queue, workflow_id):
         return visit.redirect(f"/console/queues/{quote(queue, safe='')}/workflows/{workflow_id}")
     found = await visit.read_local("/v1/search", returns=SearchOut, text=text) if text else _NOTHING
     messages = found["messages"]

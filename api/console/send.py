@@ -66,7 +66,8 @@ async def post(visit: Visit) -> web.Response:
         try:
             await visit.call("DELETE", path_of(queue, "messages", form["like"]))
         except Problem as problem:
-            if problem.status != 404:  # the original was acked or deleted in the meantime
+            # A 404 means that the original was acked or deleted in the meantime.
+            if problem.status != 404:
                 raise
     return visit.redirect(
         f"/console/queues/{quote(target, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent"

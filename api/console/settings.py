@@ -134,7 +134,8 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     new = _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
     for each in differences:
-        if current[each.name] not in (each.old, each.new):  # it equals the new value if the form was submitted twice
+        # If the form was submitted twice, the setting already has the new value, which is no conflict.
+        if current[each.name] not in (each.old, each.new):
             theirs = fields.in_words(each.name, current[each.name])
             raise _changed(f"Another user set {each.name} to {theirs} in the meantime.")
     return [each for each in differences if each.old != each.new]

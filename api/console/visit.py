@@ -213,7 +213,7 @@ class Visit:
             await asyncio.to_thread(_compile, template)
         client = self.request.app[CLIENT]
         cluster = client.status()
-        # an isolated node may briefly still act as leader
+        # Detect an outage by the problems, not by the leader: an isolated node may briefly still act as leader.
         is_outage = any(found.code in OUTAGE_CODES for found in client.problems())
         pieces = (
             _templates()

@@ -122,14 +122,17 @@ class Submitter:
         client = self.client
         operation = plain
         if key is not None:
-            # The request for the first access key may be retried using that very key.
+            # The request that creates the first access key is anonymous, but its retry may use the new key. Without an
+            # owner, both have the same digests.
             owner = "" if type(plain) is CreateAccessKey else grant.owner
             digests = key.digests(plain, owner)
             operation = _with_stable_token(plain, digests[0])
             if client.shard_0.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
                 digests = await choose_digests(client, digests, old, self._timeout_ms)
             operation = Keyed(*digests, operation, owner)  # type: ignore[arg-type]  # only commands have keys
-        if grant.key is not None:  # later requests on a connection may skip authentication
+        # The key's use is recorded for each operation,
+        # because the hot path and streams skip authentication after their first request.
+        if grant.key is not None:
             self._keys.uses.note(grant.key.id)
         submitted_s = time.time() if type(plain) is Receive else None
         reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)

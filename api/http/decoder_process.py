@@ -76,7 +76,8 @@ def _serve(requests: BinaryIO, responses: BinaryIO) -> None:
 def main() -> None:
     """Serve the gateway whose process id is the first argument, until that gateway exits."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.disable()  # it would repeatedly traverse millions of values, which have no cycles
+    # The garbage collector would repeatedly traverse millions of decoded values, which have no cycles.
+    gc.disable()
     if sys.platform == "linux":  # on macOS (`trimaran.testing`), the process exits when its input closes
         die_with_parent(int(sys.argv[1]))
         own = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()

@@ -44,7 +44,8 @@ class Certificate(WatchedCertificates):
         """Make replacements pass the checks between nodes too, whenever `node` has the same certificate file."""
         self._node = node
         if node.presents(self._paths[0]):
-            self.remedy = node.remedy  # equal problems are listed once
+            # With the same remedy, the two findings about this file are equal, and are listed only once.
+            self.remedy = node.remedy
 
     def _load(self) -> float:
         from cryptography import x509  # slow to import
@@ -59,9 +60,11 @@ class Certificate(WatchedCertificates):
         try:
             first, *chain = x509.load_pem_x509_certificates(as_ascii(Path(cert).read_bytes()))
             listed = [each.value for each in first.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
-        except (OSError, ValueError, x509.DuplicateExtension) as error:  # it may be in the middle of being replaced
+        except (OSError, ValueError, x509.DuplicateExtension) as error:
+            # The file may be in the middle of being replaced.
             raise TlsError(f"{cert} cannot be read: {error}") from error
-        # At startup there is no better certificate to keep, and the cluster needs the node's vote.
+        # Only a replacement is rejected for a defect. At startup there is no better certificate to keep, and the
+        # cluster needs the node's vote.
         if self._is_serving and (defect := _find_defect(first, chain, self._wall_s())):
             raise TlsError(f"{cert} {defect}")
         self._context = context

@@ -59,7 +59,8 @@ class RequestKey(msgspec.Struct, gc=False):
     def digests(self, operation: Operation, owner: str) -> Digests:
         """Return the name under which the outcome is stored, and the fingerprint that a retry must have."""
         name = self.scope.name(f"{self.key}\n{self.piece}" if self.piece else self.key, owner)
-        # A client that is shutting down retries its receive without a wait, to collect its leases.
+        # The fingerprint of a receive omits the wait, because a client that is shutting down retries without one to
+        # collect its leases.
         return name, _receive_fingerprint(operation) if isinstance(operation, Receive) else self.fingerprint
 
     def format_2_digests(self) -> Digests | None:

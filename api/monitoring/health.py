@@ -69,12 +69,14 @@ async def get_readiness(request: web.Request) -> web.Response:
     reasons = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_reasons(request)
     if purpose == "send" and shard.shortage is not None:
         reasons.append(f"shard 0: {shard.shortage}")
-    if purpose == "send":  # a leader of release 0.3.0 may be waiting for the wall clocks
+    # A leader of release 0.3.0 refuses sends while it waits for the wall clocks.
+    if purpose == "send":
         leaders = (client.leader_report() for client in router_of(request).clients.values())
         reasons += [each.what for each in find_clock_problems(leaders) if each.severity == "critical"]
-    # This is not a purpose, because earlier releases reject an unknown one, and one balancer checks both releases.
+    # `traffic` is a parameter of its own instead of a value of `for`, because earlier releases reject an unknown value,
+    # and one load balancer checks both releases during an upgrade.
     is_for_traffic = purpose == "send" or (purpose == "all" and request.query.get("traffic") in _ENABLED)
-    # Until shard 0 has caught up, the node may not know all its replicas.
+    # The data replicas are normally checked only once shard 0 is ready. Until then, the node may not know all of them.
     if purpose == "rollout" or not (is_for_traffic or reasons):
         reasons += _replica_reasons(request, status.node, purpose)
     if request.config_dict[DRAIN].begun.is_set():
@@ -104,7 +106,7 @@ def _replica_reasons(request: web.Request, node: str, purpose: str | None) -> li
         waiting = [each.reason for each in find_unready_replicas(router, node)]
     elif purpose == "startup":
         waiting = request.config_dict[STARTUP].not_ready_reasons(find_unready_replicas(router, node))
-        # This check also selects the pods that get traffic, so a shard that is lost everywhere must not fail it.
+        # The startup check also selects the pods that get traffic, so a shard that is lost everywhere must not fail it.
         missing = [each for each in missing if can_get_data(each, node)]
     reasons = [each.reason for each in missing]
     return reasons + [reason for reason in waiting if not any(each.startswith(reason) for each in reasons)]

@@ -56,6 +56,7 @@ def exporting(url: str, node: str) -> Iterator[Tracer]:
     exporter = OTLPSpanExporter(url.rstrip("/").removesuffix(PATH) + PATH)
     provider.add_span_processor(BatchSpanProcessor(exporter, max_export_batch_size=BATCH_SPANS))
     yield provider.get_tracer("trimaran", __version__)
-    flush = threading.Thread(target=provider.shutdown, daemon=True)  # a direct call could block for 30 s
+    # Shut down in a thread, because the call could block for 30 s.
+    flush = threading.Thread(target=provider.shutdown, daemon=True)
     flush.start()
     flush.join(FLUSH_S)

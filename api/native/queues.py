@@ -138,7 +138,8 @@ async def put_queue(request: web.Request) -> web.Response:
     settings = await read(request, QueueSettings)
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
-    is_empty = not await read_bytes(request)  # such as a failed export, which must not reset the queue
+    # A request without a body, such as the result of a failed export, must not reset the settings of an existing queue.
+    is_empty = not await read_bytes(request)
     try:
         outcome = (await submit(request, PutQueue(name, settings, only_new=only_new or is_empty))).outcome
     except Problem as problem:
@@ -178,7 +179,8 @@ async def _change_settings(
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
         check_settings(name, settings)
-        # Let the rules compare even if the settings already differ: they recognise a retry by its Idempotency-Key.
+        # Submit the change even if the settings already differ from the expected ones. The request may be a retry,
+        # which only the rules can recognise by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)
         try:
             outcome = (await submit(request, PutQueue(name, settings, instead_of=before))).outcome

@@ -105,7 +105,8 @@ def _limits(quota: Quota) -> QuotaIn:
 
 
 def _quota(quota: Quota, usage: Usage) -> QuotaOut:
-    stored_bytes = usage.stored_bytes if quota.stored_bytes else UNSET  # counted only if limited
+    # Stored bytes are counted only if the quota limits them.
+    stored_bytes = usage.stored_bytes if quota.stored_bytes else UNSET
     used = UsageOut(usage.queues, usage.topics, usage.schedules, usage.parties, stored_bytes)
     return QuotaOut(quota.pattern, _limits(quota), used)
 

@@ -72,7 +72,9 @@ class Breaker:
             return kind is Kind.DELIVERED
         self.reason = "" if kind is Kind.DELIVERED else result.reason
         if result.pause_ms:
-            self._failures += now_s >= self.paused_until_s  # the requests that were in flight together count once
+            # Requests that were in flight together count as one failure:
+            # only the response that begins a pause is counted.
+            self._failures += now_s >= self.paused_until_s
             self.paused_until_s = max(self.paused_until_s, now_s + result.pause_ms / 1000)
             return False
         self._failures = 0 if kind is Kind.DELIVERED else self._failures + 1
@@ -93,7 +95,8 @@ class Breaker:
                 self._interval_s = min(2 * self._interval_s, PROBE_INTERVAL_S[1])
                 self._probe_s = now_s + self._interval_s
             return is_probe and kind is Kind.FAILED
-        # A proxy also responds 502 when one message crashes the application.
+        # Failures of the same message count as one suspect. That includes 502, which a proxy also sends when a single
+        # message crashes the application.
         self._suspects.add(message_id if kind is Kind.FAILED or result.status == 502 else object())
         if kind is Kind.BLOCKED or len(self._suspects) >= FAILURES_MIN:
             self._outage_began_s = now_s

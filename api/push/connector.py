@@ -28,13 +28,15 @@ class _BoundedHandler(ResponseHandler):
     def data_received(self, data: bytes) -> None:
         allowed = data[: self._bytes_left]
         self._bytes_left -= len(allowed)
-        # aiohttp discards a response if the same call fails to parse surplus bytes, such as the body of a 204.
+        # Parse the head separately. aiohttp discards a response if the same call fails to parse surplus bytes, such as
+        # the body of a 204.
         head, end, rest = allowed.partition(b"\r\n\r\n")
         super().data_received(head + end)
         if rest:
             super().data_received(rest)
         if len(allowed) < len(data) and self.transport is not None:
-            self.set_exception(HttpProcessingError())  # a response that has been parsed is still returned
+            # The error fails only an incomplete response. One that has been parsed is still returned.
+            self.set_exception(HttpProcessingError())
             self.transport.abort()
 
 

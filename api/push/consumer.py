@@ -112,7 +112,8 @@ class Consumer:
             now_s = time.monotonic()
             next_s = target.breaker.next_request_s
             if slots := self._slots(target):
-                self._report_soon()  # a pause may have ended
+                # A pause may have ended, which changes the target's health.
+                self._report_soon()
                 return slots
             self._request_ended.clear()
             with suppress(TimeoutError):
@@ -154,7 +155,8 @@ class Consumer:
         received, block = await self._submit(receive)
         places = [(delivery, position) for delivery in received.deliveries for position in range(delivery.count)]
         for (delivery, position), stored in zip(places, messages_in(block, len(places)), strict=True):
-            # A slow request must not keep the whole frame in memory, which also holds the messages of other targets.
+            # Copy the message, so that a slow request does not keep the whole frame in memory, which also holds the
+            # messages of other targets.
             copy = StoredMessage(memoryview(bytes(stored.data)), stored.body_bytes)
             message = Message(delivery, position, copy, ids.of_delivery(record.queue, delivery, position))
             self._capacity.add(self._share, 1, COPIES * len(copy.data))
@@ -192,7 +194,8 @@ class Consumer:
             result = await self._sender.post(destination, headers, body, timeout_s)
             self._settle(target, token, message, result, is_probe)
         except asyncio.CancelledError:
-            delay_ms = max(0, round(1000 * (deadline_s - time.monotonic())))  # the endpoint may still be working
+            # Delay the next delivery until this request's deadline, because the endpoint may still be working on it.
+            delay_ms = max(0, round(1000 * (deadline_s - time.monotonic())))
             with suppress(RuntimeError):  # the task group itself is being cancelled
                 self._settler.nack(
                     token, message.id, delay_ms, "the node stopped before the response", is_attempt=False
@@ -224,7 +227,8 @@ class Consumer:
         if result.kind is Kind.DELIVERED:
             self._settler.ack(token, message.id, result.reason if target.info.keeps_history else "")
         elif target.record.is_pending and is_attempt and is_last:
-            self._settler.ack(token, message.id)  # a confirmation must not reach the dead-letter queue
+            # Discard a confirmation request after its last attempt, because it must not reach the dead-letter queue.
+            self._settler.ack(token, message.id)
         else:
             delay_ms = target.retry_delay_ms(token, message, result)
             self._settler.nack(token, message.id, delay_ms, result.reason, is_attempt=is_attempt)

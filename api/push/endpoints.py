@@ -90,7 +90,8 @@ def parse_url(text: str) -> URL:
         is_valid = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.host and url.port
         if _NUMERIC_HOST.fullmatch(url.raw_host or ""):
             ip_address(url.raw_host or "")  # rejects spellings such as 127.1
-    except (ValueError, IndexError):  # yarl raises the latter for brackets before an empty host
+    except (ValueError, IndexError):
+        # yarl raises `IndexError` for brackets before an empty host.
         is_valid = False
     if not is_valid:
         raise ValueError("it is not an http or https URL with a valid host and port")

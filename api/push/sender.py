@@ -110,7 +110,8 @@ class Sender:
         connector = BoundedConnector(
             limit=0,
             keepalive_timeout=KEEP_ALIVE_S,
-            resolver=Resolver(),  # with a shared pool of threads, a few slow names would delay all others
+            # With asyncio's shared pool of threads, a few slow DNS lookups would delay all others.
+            resolver=Resolver(),
             socket_factory=partial(self._open_socket, scheme),
         )
         session = self._sessions[scheme] = aiohttp.ClientSession(
@@ -133,7 +134,8 @@ async def _discard_body(response: aiohttp.ClientResponse) -> None:
 def _result_of_error(error: Exception, timeout_s: float) -> Result:
     match error:
         case aiohttp.ClientConnectorCertificateError():
-            cause = getattr(error.certificate_error, "verify_message", "").partition(",")[0]  # without the host
+            # The text after the comma names the host, and is left out.
+            cause = getattr(error.certificate_error, "verify_message", "").partition(",")[0]
             return Result(Kind.UNREACHABLE, f"the certificate was rejected: {cause or 'it is invalid'}")
         case aiohttp.ClientSSLError():
             return Result(Kind.UNREACHABLE, "the TLS handshake failed")

@@ -78,7 +78,8 @@ class Target:
         if result.pause_ms or result.kind not in (Kind.FAILED, Kind.UNAVAILABLE):
             return delay_ms
         aside_ms = self.breaker.set_aside_ms(time.monotonic())
-        return max(delay_ms, min(aside_ms, MINUTE_MS) if about and about.group else aside_ms)  # it may block its group
+        # A message that has a group is set aside for at most a minute, because it may block the rest of its group.
+        return max(delay_ms, min(aside_ms, MINUTE_MS) if about and about.group else aside_ms)
 
     @property
     def is_report_due(self) -> bool:

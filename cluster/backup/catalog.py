@@ -139,7 +139,7 @@ def in_parallel(work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
 def result_of(task: BackgroundTask[_R]) -> _R:
     """Wait for a task, and return its result or raise its error."""
     task.join()
-    _ = task.ready  # raises the task's error
+    _ = task.ready  # reading the property raises the task's error
     return task.result
 
 

@@ -36,7 +36,7 @@ def find_cut(readers: Mapping[int, ShardReader]) -> dict[int, int] | None:
     directory = readers[0]
     deadline_s = directory.feed.monotonic() + CUT_TIMEOUT_S
     while True:
-        # No shard is held unless all leaders have just responded.
+        # Ask all leaders first, so that no shard is held while another one is unavailable.
         leaders = {shard: reader.ask_leader() for shard, reader in readers.items()}
         if not readers.keys() >= set(leaders[0].data_shards):
             return None
@@ -58,7 +58,7 @@ def _hold_all(readers: Mapping[int, ShardReader], leaders: Mapping[int, str]) ->
             reader.send_hold(leaders[shard], is_release=True)
         raise
     confirmed = _ask_all(readers, leaders, REQUEST_TIMEOUT_S, is_release=True)
-    # Shards are never deleted, so the map at the cut has no shard that this later one lacks.
+    # `confirmed` lists the shards after the cut. Shards are never deleted, so that list includes all shards at the cut.
     is_complete = readers.keys() >= set(confirmed[0].data_shards)
     return {shard: response.index for shard, response in held.items()} if is_complete else None
 

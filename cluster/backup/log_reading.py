@@ -26,7 +26,9 @@ def read_once(readers: Readers, tails: Tails, *, needs_cut: bool) -> bool:
     is_drained = True
     for shard, tail in tails.items():
         response = _read(readers[shard], tail)
-        if response.data_shards and not needs_cut:  # these entries may delete the queues that have moved to shard 1
+        # The cluster has been split. These entries may delete the queues that have moved to shard 1, so shard 0 alone
+        # no longer makes a complete point.
+        if response.data_shards and not needs_cut:
             raise NewShardError
         tail.add(response.entries or [], response.calendar)
         is_drained &= tail.index >= response.applied_index
@@ -41,7 +43,8 @@ def read_to_cut(readers: Readers, tails: Tails) -> None:
     for shard, tail in tails.items():
         reader = readers[shard]
         feed = readers[shard].feed
-        if tail.index > cut[shard]:  # its disks were rolled back, or it was recovered by force
+        # The backup is ahead of the shard, whose disks were rolled back, or which was recovered by force.
+        if tail.index > cut[shard]:
             raise LogGapError
         advanced_s = feed.monotonic()
         while tail.index < cut[shard]:

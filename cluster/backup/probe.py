@@ -26,7 +26,8 @@ def probe(catalog: Catalog, *, prunes: bool) -> list[str]:
                 f"{destination.location} ignores conditional writes (If-None-Match), so a second backup process could "
                 "overwrite points: make sure that only one runs"
             )
-    with suppress(BackupError):  # pruning reports it if objects cannot be read
+    # If objects cannot be read, pruning reports that later.
+    with suppress(BackupError):
         if prunes and destination.is_versioned(path):
             warnings.append(
                 f"{destination.location} keeps versions of deleted objects, so --keep frees space only if a lifecycle "

@@ -17,9 +17,9 @@ def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
     numbers = catalog.numbers()
     if not numbers:
         return
-    newest = catalog.point(numbers[-1])  # it has all shards, because none is ever deleted
+    newest = catalog.point(numbers[-1])  # the newest point has all shards, because no shard is ever deleted
     stored = _stored(catalog, newest, _SNAPSHOT_KINDS)
-    # Failed attempts since the snapshot before the newest have left objects behind.
+    # Attempts that failed between the last two snapshots may have left objects behind.
     before = catalog.point(newest.base - 1).base if newest.base - 1 in numbers else newest.base - 1
     unused = _uploaded_for(range(before + 1, newest.base + 1), stored)
     needed = _needed(catalog, newest)
@@ -27,7 +27,7 @@ def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
     if oldest is not None:
         unused |= _uploaded_for(range(oldest.base), [*stored, *_stored(catalog, newest, ("log",))])
         needed |= _needed(catalog, oldest)
-        # Newest first, because a log point needs the points before it.
+        # Delete the newest points first, because a log point needs the points before it.
         for number in reversed([number for number in numbers if number < oldest.base]):
             catalog.destination.delete([catalog.point_path(number)])
     catalog.destination.delete(sorted(unused - needed))

@@ -158,7 +158,9 @@ def restore(
                 directory_of(staging, name).rename(directory_of(data, name))
             if layout.shard_map.version:
                 write_layout(data, layout)
-            staging.rename(data / "shard-0")  # last, because a node does not start while the folder exists
+            # The staging folder is renamed last,
+            # because its existence keeps a node from starting on an incomplete restore.
+            staging.rename(data / "shard-0")
             sync_directory(data)
         finally:
             _remove_unfinished(data)
@@ -298,12 +300,14 @@ def _install(
 ) -> None:
     """Install a snapshot from the contents of its body objects and then its state objects. Raises `ValueError`."""
     installer = store.start_install()
-    installer.allows_missing_bodies = rereads  # it then reads them, to list those that are missing
+    # If missing bodies are allowed, the installer lists their entries instead of rejecting the snapshot.
+    installer.allows_missing_bodies = rereads
     for bodies in snapshot.bodies:
         data = next(contents)
         while installer.is_busy:
             time.sleep(POLL_S)
-        installer.add(BodyBatch(installer.bodies_upto, bodies.upto, 0, data))  # it also covers the dead range before it
+        # Each batch starts where the previous one ended, so it also covers the dead entries between two objects.
+        installer.add(BodyBatch(installer.bodies_upto, bodies.upto, 0, data))
     installer.add(BodyBatch(installer.bodies_upto, snapshot.index, 0, encode_partial_entries([])))
     installer.begin_state(snapshot.state_bytes)
     offset = 0
@@ -371,7 +375,8 @@ def _found_shard(store: DiskStore, restoration: Restoration, shard: int, layout:
     id_gap = IDS_PER_MS * (max(0, restoration.began_ms - at_ms) + CLOCK_MARGIN_MS)
     apply(MarkRestored(id_gap, restoration.without_keys, at_ms))
     if shard:
-        store.set_meta(ADOPTED_META, layout.cluster.encode())  # `prepare_store` would otherwise take it for a new store
+        # Without this mark, `prepare_store` would mistake the restored store for a new one.
+        store.set_meta(ADOPTED_META, layout.cluster.encode())
     Journal(store, 0).set_hard_state(term, None)
     mark_initialized(store)
     store.request_checkpoint()

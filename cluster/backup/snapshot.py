@@ -150,7 +150,8 @@ class _Installer:
             yield offset, part if offset + OBJECT_BYTES < end else part + self._trailer.data
 
     def check(self, applied: tuple[int, int]) -> None:
-        spooled = Trailer(self.state_bytes)  # this also verifies the spool file
+        # Computing the trailer reads the whole spool file, and so also verifies it.
+        spooled = Trailer(self.state_bytes)
         for offset, part in self.state_parts():
             spooled.take_from(offset, part)
         if not spooled.is_valid:
@@ -160,7 +161,8 @@ class _Installer:
                 self.summary = state.summarize()
                 self.applied = applied
         except BackupError as error:
-            raise ValueError(f"the state is damaged: {error.__cause__}") from error  # the next source is tried
+            # A `ValueError` makes the snapshot transfer try the next source.
+            raise ValueError(f"the state is damaged: {error.__cause__}") from error
 
     @contextmanager
     def read_state(self) -> Iterator[SnapshotReader]:
@@ -266,7 +268,7 @@ def _receive(
     while not receiver.is_verifying:
         view = feed.view()
         now_s = feed.monotonic()
-        if view.cluster not in ("", cluster):  # they were wiped, restored or recovered
+        if view.cluster not in ("", cluster):  # the nodes were wiped, restored or recovered
             raise ClusterUnavailableError(f"the nodes now belong to the cluster {view.cluster}: back it up again")
         for node in connected.difference(view.sources):
             receiver.disconnected(node)

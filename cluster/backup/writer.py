@@ -171,7 +171,8 @@ class Writer:
                 self._probe()
             self._needs_probe = True
             point = self._upload_point(draft, leader)
-            self._read_newest()  # a second writer may have used this number, and even pruned it
+            # Check for a second writer, which may have used this point's number, and even pruned that point.
+            self._read_newest()
         except BackupError as error:
             if not isinstance(error, DestinationUnreachableError):
                 with suppress(BackupError):
@@ -315,7 +316,8 @@ class Writer:
         feed = self._feed
         if draft.tails and feed.monotonic() >= draft.log_due_s:
             until_s = feed.monotonic() + LOG_POLL_S
-            with suppress(LogGapError, ClusterUnavailableError):  # they are reported at the cut, if they last
+            # If these errors last, they are reported when the logs are read up to the cut.
+            with suppress(LogGapError, ClusterUnavailableError):
                 while not read_once(self._readers, draft.tails, needs_cut=True) and feed.monotonic() < until_s:
                     pass
             draft.log_due_s = feed.monotonic() + LOG_POLL_S
@@ -405,7 +407,8 @@ class Writer:
                     self._wait_until(min(until_s, feed.monotonic() + LOG_POLL_S))
         except (StoppedError, ClusterUnavailableError, LogGapError, NewShardError):
             if not needs_cut:
-                self._commit_log(previous, tails)  # if the cluster is lost, these entries exist nowhere else
+                # Save the entries that were read so far. If the cluster is lost, they exist nowhere else.
+                self._commit_log(previous, tails)
             raise
         if needs_cut and not all(tail.is_empty for tail in tails.values()):
             read_to_cut(self._readers, tails)

@@ -186,7 +186,7 @@ class ShardClient(ControlClient):
                 raise
             finally:
                 del waiting[part], part  # break the cycle part → error → traceback → this frame, which holds the body
-            if reply is not None:  # None means that it must be resubmitted alone
+            if reply is not None:  # None means that the operation must be resubmitted alone
                 return reply
             timeout_s -= time.monotonic() - began_s
         return await self._submit_alone(operation, block, timeout_s)
@@ -260,7 +260,8 @@ class ShardClient(ControlClient):
             self._finish(call)
             return
         call.is_abandoned = True
-        # If the leader has already logged the receive, its outcome arrives shortly. Otherwise it never will.
+        # If the receive has already entered the leader's Raft log, its outcome arrives shortly. Otherwise no outcome
+        # will ever arrive.
         asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._finish, call)
 
     def _abandon_part(self, part: MergePart) -> None:
@@ -313,7 +314,7 @@ class ShardClient(ControlClient):
             if (receive := call.receive) is not None and (receive.bytes_max or receive.one_per_group):
                 self._drop_unsupported_limits(call, receive)
             if leader.level_max < LEVEL_MAX and (level := level_of(call.operation)) > leader.level_max:
-                # This leader would drop the connection, or ignore a field.
+                # The leader's release does not know this level. It would drop the connection, or ignore a field.
                 self._refuse(call, Refused(UPGRADE_NOT_FINISHED, level))
                 continue
             if parts and size + len(call.item) > FRAME_BYTES_MAX // 2:
@@ -328,7 +329,8 @@ class ShardClient(ControlClient):
 
     def _on_leader(self, leader: Leader) -> None:
         super()._on_leader(leader)
-        if leader != self._last_leader:  # reports are frequent, and thousands of receives may be waiting
+        # Scan the calls only when the leader changes: reports are frequent, and thousands of receives may be waiting.
+        if leader != self._last_leader:
             self._last_leader = leader
             queued = {call.seq for call in self._unsent}
             resend = [c for c in self._calls.values() if c.sent_to not in (None, leader) and c.seq not in queued]
@@ -356,7 +358,7 @@ class ShardClient(ControlClient):
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
         if refusal.code == DAMAGED and refusal.detail:  # a leader of release 0.3.0 is waiting for the wall clocks
             if not call.is_resent:
-                call.sent_to = None  # its only copy was not logged
+                call.sent_to = None  # the operation's only copy never entered the Raft log
             self._fail(call, refusal.detail)
         elif call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
             self._fail(call, REFUSED_WHEN_RESENT)

@@ -198,7 +198,8 @@ class Links:
             return
         members = report.members
         if report.node != self._node and (link := self._links.get(report.node)) is not None:
-            # A replica reports where it has reached the others, but for itself an address that it may have left.
+            # A replica reports the addresses at which it has reached the others, but its own address may be outdated.
+            # Use the address of the link instead.
             members = [replace(each, address=link.address) if each.name == report.node else each for each in members]
         self.members = [member for member in members if not shard_of(member.name)]
         addresses = {member.name: member.address for member in members}

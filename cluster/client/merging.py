@@ -195,7 +195,8 @@ class Merging:
     def update_backlog(self, queue: str, received: Received) -> None:
         """Record whether a queue has a backlog, from the outcome of a receive."""
         if received.backlog:
-            if len(self._backlogs) >= QUEUES_MAX:  # most of these queues must have been deleted
+            # More backlogs than a shard can have queues means that most of these queues were deleted.
+            if len(self._backlogs) >= QUEUES_MAX:
                 self._backlogs.clear()
             self._backlogs.add(queue)
         else:

@@ -196,7 +196,8 @@ class ShardRouter:
         return DataShardClient(self.node, shard, cluster, self._tls, self.submit, self.announcer, observe)
 
     def _on_report(self, name: str, report: Report) -> None:
-        self.own_history.on_report(name, report)  # the copies of the first split follow shard 0
+        # The history needs these reports too, because the copies of the first split are members of shard 0.
+        self.own_history.on_report(name, report)
         if not self._has_read_map and name == self.node and report.trouble is None:
             self._has_read_map = not self.is_map_outdated
         if not report.map_version:
@@ -267,7 +268,8 @@ class ShardRouter:
             reply = await self._route(remaining, block, round(1000 * (deadline_s - now_s)))
             if not _is_moved(reply.outcome):
                 return reply
-            if remaining is not operation:  # the time that a long poll spends waiting for messages is no delay
+            # The operation is a long poll. Its wait for messages does not count towards the timeout.
+            if remaining is not operation:
                 deadline_s += time.monotonic() - now_s
 
     def _route(self, operation: Operation, block: bytes, timeout_ms: int) -> Awaitable[Reply[Any]]:
@@ -307,7 +309,8 @@ class ShardRouter:
         reply = await self.submit_to(0, operation, block, timeout_ms=timeout_ms)
         if type(reply.outcome) is Refused or not inner.spans_shards:
             return reply
-        # The leader has reported any earlier map before this reply. The controller updates the shards of later ones.
+        # The leader reported every earlier map before it sent this reply, so reading the map finds all existing shards.
+        # The controller updates the shards that later maps add.
         if self.is_map_outdated:
             with suppress(ClusterError):
                 await self.read_map(timeout_ms=SIDE_TIMEOUT_MS)
@@ -439,5 +442,5 @@ def _with_less_wait(operation: Operation, waited_ms: int) -> Operation:
     wait_ms = wait_ms_of(operation)
     if not wait_ms:
         return operation
-    # A negative wait stands for the queue's default, which starts again.
+    # A negative wait stands for the queue's default. Its length is unknown here, so it starts again.
     return with_wait(operation, max(0, wait_ms - waited_ms) if wait_ms > 0 else -1)

@@ -23,7 +23,8 @@ def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
         what = f"The clock of {node} is {_distance(skew_s)} the cluster's calendar"
         yield Finding("clock-mismatch", "warning", what, remedy, node=node)
     for report in reports:
-        if (mismatch := report.clock_mismatch) is not None:  # only from release 0.3.0
+        # Only leaders of release 0.3.0 report this field.
+        if (mismatch := report.clock_mismatch) is not None:
             clocks = f"the nodes' clocks are {_distance(mismatch.ahead_s)} cluster time"
             remedy = f"{CHECK}. If the date is right, upgrade {node_of(report.node)}, and finish the upgrade."
             if mismatch.wait_s is None:

@@ -51,7 +51,8 @@ def _missing_data(view: ClusterView, shard: int, name: str) -> MissingData | Non
         is_missing = True
     elif name not in view.own_history.were_ready:
         is_missing = has_leader or state == "behind" or time.monotonic() < client.started_s + FIND_LEADER_S
-    elif change is not None and name in change.added:  # the copies of a split all reconnect and catch up at once
+    elif change is not None and name in change.added:
+        # The copies of a split all reconnect and catch up at once, which is not a loss of data.
         is_missing = False
     else:
         is_missing = state == "behind" or (has_leader and name not in client.reports())

@@ -169,7 +169,9 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
     reachable = sum(node.reachable for node in voters)
     needed = len(voters) // 2 + 1
     if not unreachable or (reachable < needed and shard.trouble is None):
-        return  # in the second case the gateway is still connecting, and its replica has a quorum
+        # If too few nodes are reachable but the replica has no trouble, it has a quorum,
+        # and the gateway is merely still connecting.
+        return
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)
     remedy = f"Start any stopped node, and check its log for the cause.{causes}"

@@ -42,7 +42,8 @@ class CompletionWaiters:
         message = (request.operation.resource_names[0], message_id)
         if isinstance(request.operation, AwaitCompletion):
             request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
-        self.cancel(*request_id)  # a gateway resends the request after it has reconnected
+        # Replace an earlier copy of the request, which a gateway resends after it has reconnected.
+        self.cancel(*request_id)
         self._messages[request_id] = message
         self._waiting.setdefault(message[0], {}).setdefault(message_id, {})[request_id] = request
         heapq.heappush(self._deadlines, (deadline_s(request), *request_id))

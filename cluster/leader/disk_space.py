@@ -147,7 +147,9 @@ class ClusterDiskSpace:
         if self.is_confirmed_full(now_s):
             return False
         peers = self._peers
-        if now_s - self._elected_s < SETTLE_S:  # a full peer may merely have been the first to report
+        # Just after an election, assume that the peers that have not reported yet have space. A full peer may merely
+        # have been the first to report.
+        if now_s - self._elected_s < SETTLE_S:
             peers = dict.fromkeys(self._expected, True) | peers
         spaces = [self.has_local_space, *(peers[name] for name in voters if name in peers)]
         # If no majority is connected, nothing commits anyway, and that must not be reported as a full disk.

@@ -147,7 +147,7 @@ class Leadership:
             else:
                 self._enqueue(request)
                 if len(request.raw) >= self._tuning.batch_bytes:
-                    self.lingers_until_s = -inf  # large enough for an entry by itself
+                    self.lingers_until_s = -inf  # the request is large enough to fill an entry by itself
 
     def heard_from(self, gateway: object) -> None:
         """Record that a gateway responds, and continue the receives that were suspended while it was silent."""
@@ -402,7 +402,7 @@ class Leadership:
         elif self.receives.may_take(receive) or self.receives.is_remembered(request):
             self._enqueue(request)
         elif receive.filter and self.receives.dispatcher.is_claimed(receive.queue, receive.filter_id):
-            # another receive has claimed the newly indexed messages, but may leave some
+            # Another receive has claimed the newly indexed messages. It may leave some of them, so this receive waits.
             self.receives.park(request, receive)
         else:
             self._outbox.reply(request, self._indexing.empty_outcome(request))

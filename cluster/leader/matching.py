@@ -67,7 +67,7 @@ class Matching:
 
     def cancel(self, request_id: RequestId) -> None:
         """Drop the jobs of a cancelled request."""
-        # fast path: receives have no jobs, and are cancelled by the thousand
+        # Receives are cancelled by the thousand and never have jobs, so return quickly for them.
         if not self._jobs_per_request.pop(request_id, 0):
             return
         for lines in (self._new, self._waiting):

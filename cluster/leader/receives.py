@@ -104,7 +104,8 @@ class Receives:
         if request.gateway in self._responsive:
             return False
         if (suspended := self._suspended.get(request.gateway)) is not None:
-            request.raw = bytes(request.raw)  # do not keep its whole frame in memory
+            # Copy, so that a suspended request does not keep its whole frame in memory.
+            request.raw = bytes(request.raw)
             suspended.append(request)
         return True
 
@@ -188,12 +189,13 @@ class Receives:
         """
         timed_out = list[GatewayRequest]()
         is_idle = dict[str, bool]()
-        step_end_s = floor(now_s + WAIT_MS_MAX / 1000)  # steps that end together share a tick
+        # The end of a step is rounded down to a second, so that many steps end together and share a tick.
+        step_end_s = floor(now_s + WAIT_MS_MAX / 1000)
         for request in self.dispatcher.pop_timed_out(now_s):
             receive = request.receive
             assert receive is not None, "only receives wait"
             end_s = request.arrived_s + receive.wait_ms / 1000
-            # A filter's index is kept alive by new receives.
+            # A receive with a filter does not wait longer, because only new receives keep the filter's index alive.
             is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
             if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
                 if receive.queue not in is_idle:

@@ -82,7 +82,8 @@ class Router:
             raise BadChecksumError
         table = yield from self._table(publish.topic)
         if table is None:
-            return msgspec.structs.replace(publish, targets=[])  # the rules will refuse it: no such topic
+            # The topic does not exist, so the rules will refuse the publish.
+            return msgspec.structs.replace(publish, targets=[])
         targets = yield from table.targets(publish, block, self._matching.budget)
         return msgspec.structs.replace(publish, targets=targets, version=table.version)
 

@@ -109,13 +109,15 @@ def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSc
     due_ms = schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
-    except ScheduleError as error:  # the node that accepted it may have other time zones or another parser
+    except ScheduleError as error:
+        # The node that accepted the schedule may have other time zones or another parser.
         return FireSchedule(
             name, version, due_ms, NEVER, error=f"the leader cannot parse this schedule ({error}): save it again"
         ), 1
     if not due_ms:
         first_ms = _next(timing, schedule.after_ms)
-        if first_ms == schedule.last_ms:  # it was sent before the calendar stepped back
+        # That run was already sent before the calendar stepped back, so skip it.
+        if first_ms == schedule.last_ms:
             first_ms = _next(timing, first_ms)
         return FireSchedule(name, version, 0, first_ms), 1
     missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
@@ -162,7 +164,8 @@ def last_until(timing: Timing, first_ms: int, until_ms: int) -> tuple[int, int]:
 
     `first_ms` must itself be a fire time.
     """
-    found_ms, end_ms, steps = first_ms, until_ms, 0  # invariant: no fire time in (`end_ms`, `until_ms`]
+    # Invariant: there is no fire time in (`end_ms`, `until_ms`].
+    found_ms, end_ms, steps = first_ms, until_ms, 0
     while found_ms < end_ms:
         middle_ms = (found_ms + end_ms) // 2
         next_ms = timing.next_after(middle_ms)

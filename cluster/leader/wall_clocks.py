@@ -56,7 +56,8 @@ class WallClocks:
         ahead_ms = {
             node: max(least_ms - offset_ms, min(most_ms - offset_ms, 0))
             for node, (least_ms, most_ms) in self._offsets_ms.items()
-            if node in voters  # the copy of a split may share its machine with a voter
+            # Only voters count: the copy of a split may share its machine, and so its clock, with a voter.
+            if node in voters
         }
         self._note_differences(ahead_ms, now_s)
         forward_ms = reached_by_majority(ahead_ms.values(), len(voters))

@@ -52,7 +52,8 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Check the peer's certificate if one is required. With TLS, the handshake is complete at this point."""
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not subclass it
+        # The cast is needed because uvloop's transports do not inherit from `asyncio.Transport`.
+        self.transport = cast(asyncio.Transport, transport)
         if self.needs_certificate:
             self.certified = certified_name(transport.get_extra_info("peercert") or {})
             if not self.certified:

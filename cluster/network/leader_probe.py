@@ -80,7 +80,8 @@ class LeaderProbe:
         """Record that entries or a heartbeat have arrived from `leader`."""
         self._leader = leader
         self._pings = 0
-        if (now_s := time.monotonic()) - self._restarted_s >= self._interval_s:  # cheaper than a timer for each entry
+        # Restart the timer at most once per interval, which is cheaper than restarting it for each entry.
+        if (now_s := time.monotonic()) - self._restarted_s >= self._interval_s:
             self._restarted_s = now_s
             self._check_after(self._late_s)
 
@@ -96,7 +97,8 @@ class LeaderProbe:
         now_s = time.monotonic()
         if now_s - self._restarted_s >= self._timeout_s or (state := tcp_state(outbound)) is None:
             return
-        # Any bytes count. On a slow link, the acknowledgements queue behind the message that is still arriving.
+        # Any bytes from the leader count as a sign of life. On a slow link, the acknowledgements queue behind the
+        # message that is still arriving.
         if now_s - inbound.heard_s < self._late_s - self._interval_s:
             self._pings = 0
         elif self._is_unreachable(state):

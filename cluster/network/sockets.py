@@ -226,7 +226,7 @@ class ShardListener(Listener):
         with suppress(FileNotFoundError):
             os.unlink(path)
         self._sockets.append(listening := socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-        # the socket file appears with `bind` and is usable immediately, so chmod would be too late
+        # The socket file appears with `bind` and is usable immediately, so a later chmod would be too late.
         umask = os.umask(0o177)
         try:
             self._serve(listening, path)

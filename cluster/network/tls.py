@@ -235,7 +235,7 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
         with suppress(OSError):
             context.load_cert_chain(files.cert, files.key, password)
             return context
-    # An earlier release wrote the key without a password.
+    # Try without a password, because an earlier release wrote the key without one.
     load_certificate(context, files.cert, files.key, f"cannot be loaded with the seal key {files.seal_key}")
     return context
 

@@ -79,7 +79,8 @@ class ClusterClock:
         """
         estimate_ms = wall_ms - reference.wall_offset_ms
         if self._boot_id and reference.boot_id == self._boot_id:
-            # The wall clock still bounds it, because a container may get a boot clock with another origin.
+            # The machine has not rebooted, so the boot clock shows the downtime. The wall clock still bounds the
+            # estimate, because a container may get a boot clock with another origin.
             estimate_ms = min(estimate_ms, int(self.uptime_s() * 1000) - reference.boot_offset_ms)
         elif 0 < last_entry_ms < estimate_ms - DOWNTIME_MS_MAX and not (
             is_restored or self.uptime_s() >= STABLE_S or self.is_synchronized()

@@ -198,7 +198,7 @@ class Elections:
         now_s = self._monotonic()
         if message.term != core.current_term or voter not in core.voters or not core.is_candidate:
             return
-        # By the time a late vote arrives, the voter may have lost its disk and forgotten it (`cluster.raft.trust`).
+        # Ignore a late vote: by now the voter may have lost its disk, and forgotten that vote (`cluster.raft.trust`).
         if now_s > self._votes_until_s:
             self._pre_votes = None
             self._votes = set()
@@ -236,7 +236,8 @@ class Elections:
             self._back_off(now_s)
         self._host.send(candidate, PreVoteResponse(term, message.round, granted))
         if has_priority and candidate in self._core.voters:
-            # The candidate may have refused this round because it had not noticed the loss of the leader yet.
+            # Ask the candidate again. It may have refused this replica's round because it had not noticed the loss of
+            # the leader yet.
             self._request_pre_vote(candidate)
 
     def on_request_vote(self, candidate: str, message: RequestVote) -> None:

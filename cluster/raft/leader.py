@@ -165,7 +165,7 @@ class LeaderRole:
             raise ConflictError(f"{node} acknowledges entry {message.match_index}, but the log ends at {last_index}")
         follower = self._replication.followers.get(node)
         if follower is None:
-            return  # no longer a member
+            return  # the node is no longer a member
         now_s = self._monotonic()
         if message.commit_us > SLOW_S * 1e6 and message.commit_us != follower.commit_us:
             self.observe_commit(message.commit_us / 1e6)
@@ -292,11 +292,13 @@ class LeaderRole:
     def transfer(self, to: str | None, cause: Cause) -> None:
         """Start a handover, unless this replica cannot propose, is the only voter, or would balance to a silent one."""
         if cause == "balance":
-            # The controller may not know yet that the target is lost, and the attempt would only delay requests.
+            # Do not hand over to a silent target. The controller may not know yet that it is lost, and the attempt
+            # would only delay requests.
             target = self._replication.followers.get(to or "")
             if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
                 return
-            if target.is_slow and not self._syncs.slow_s:  # it would hand back
+            # A target with a slow disk would hand the leadership straight back.
+            if target.is_slow and not self._syncs.slow_s:
                 return
         if self.may_propose and self._core.voters != {self._name}:
             self.handover.start(to, self._monotonic() + self._tuning.handover_timeout_s + self.allowance.seconds)

@@ -98,7 +98,9 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
         """Return the membership with a member removed. Idempotent. Raises `ChangeRefusedError`."""
         if name in self.removed:
             return self
-        if not shard_of(name):  # a cancelled replica is removed in advance, in case a request to add it is delayed
+        # A replica of a data shard can be removed before it is a member. That keeps a delayed request from adding a
+        # replica that was cancelled.
+        if not shard_of(name):
             self._check_member(name)
         if list(self.voters) == [name]:
             raise ChangeRefusedError("last_voter", f"{name} is the only voter and cannot be removed: add another first")
@@ -130,7 +132,8 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
             )
 
     def _check_address(self, name: str, address: str) -> None:
-        if shard_of(name):  # the shard map keeps these apart, and the addresses that are recorded here may be outdated
+        # The shard map keeps the addresses of data replicas distinct, and those that are recorded here may be outdated.
+        if shard_of(name):
             return
         for other, taken in self.members.items():
             if taken == address:

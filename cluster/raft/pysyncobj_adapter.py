@@ -212,7 +212,8 @@ else:
 class RaftCore(_SyncObjBase):
     """Raft's role, term, vote and voters, and the rules of PySyncObj that change them."""
 
-    # These are read many times per entry, so they are plain attributes, and PySyncObj's private names are the aliases.
+    # The following are plain attributes, because they are read many times per entry.
+    # PySyncObj's private names for them are aliases.
     is_leader = False
     """Whether this replica considers itself the leader. A newer leader may already exist."""
     leader: str | None
@@ -251,7 +252,8 @@ class RaftCore(_SyncObjBase):
 
         indexes = log.commit_index, log.applied_index
         super().__init__(self._name, (), self._config(), nodeClass=_NodeName, transport=self._transport)
-        log.commit_index, log.applied_index = indexes  # the constructor reset them through the aliases
+        # PySyncObj's constructor has reset both indexes through its aliases, so restore them.
+        log.commit_index, log.applied_index = indexes
 
         self._poller = _NullPoller()
         self._SyncObj__needLoadDumpFile = False

@@ -302,7 +302,7 @@ class SnapshotReceiver:
             self._abandon_source(chunk.refusal, now_s)
             return
         if chunk.head is None:
-            return  # a keepalive
+            return  # a chunk without a head is a keepalive
         pending.received_bytes += len(chunk.data)
         if chunk.offset + len(chunk.data) == chunk.head.size or pending.received_bytes >= pending.request.size:
             self._pending = None

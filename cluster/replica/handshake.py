@@ -165,7 +165,8 @@ class Handshake:
         )
         refusal = refuse(hello, local)
         if refusal is None:
-            self._conflicts.pop(hello.name, None)  # if it was in conflict, its disk has been replaced
+            # If the peer was in conflict before, its disk has been replaced since.
+            self._conflicts.pop(hello.name, None)
         return refusal
 
     def on_conflict(self, node: str, cause: str) -> None:

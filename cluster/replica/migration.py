@@ -79,7 +79,7 @@ class MigrationAgreement:
             return None
         if not self.is_undecided:
             return None if self._record.adopted_index == self._record.applied_index else NOT_ADOPTED
-        # A leader without the record was migrated by release 0.1.0, and will never log a decision.
+        # A leader without the record was migrated by release 0.1.0, and will never append a decision to the Raft log.
         leader = self._engine.leader
         return NOT_ADOPTED if leader in self._announced and self._announced[leader] is None else None
 

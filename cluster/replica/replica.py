@@ -246,7 +246,8 @@ class Replica:
 
     def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from the locally applied state, on leader or follower. This is cheap, but may be stale."""
-        # The console lists messages during an upgrade too: its gateway runs the same release as this replica.
+        # `BrowseByState` skips the level check, so that the console can list messages during an upgrade. That is safe,
+        # because the local gateway runs the same release as this replica.
         refusal = None if type(request.query) is BrowseByState else self._levels.check(request.query)
         if self._health.cause is not None:
             refusal = Refused(REPLICA_DAMAGED)

@@ -259,7 +259,8 @@ class Scrub:
         if digested is _UNREADABLE or self._name in self._damaged_nodes():
             return
         self._vote(index, pass_ms, self._name, digested.digest, now_s)
-        for node in self._connected() if index in self._votes else ():  # otherwise the marker is too old to compare
+        # If the marker has no votes, it is too old for its digests to be compared.
+        for node in self._connected() if index in self._votes else ():
             self._send_digest(node, index)
 
     def _poll_log_check(self) -> None:
@@ -289,7 +290,7 @@ class Scrub:
             self.counters.passes += 1
             self.counters.clean_passes += self._known_damage_ms < pass_ms
             _log.info("scrub finished", took_ms=now_ms - pass_ms)
-            # This pass has rechecked the spans that the previous one left undecided.
+            # Drop the votes of earlier passes. This pass has rechecked the spans that they left undecided.
             self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= pass_ms}
 
     # --- digests ------------------------------------------------------------------------------------------------------
@@ -302,7 +303,8 @@ class Scrub:
 
     def on_digest(self, node: str, message: Digest, now_s: float) -> None:
         """Record the digest of another replica."""
-        if message.format <= FORMAT_MAX and node not in self._damaged_nodes():  # release 0.2.0 still sends its digest
+        # Ignore the digest of a damaged replica. Release 0.2.0 sends one even when it is damaged.
+        if message.format <= FORMAT_MAX and node not in self._damaged_nodes():
             self._vote(message.index, message.pass_ms, node, message.digest, now_s)
 
     def _send_digest(self, node: str, index: int) -> None:
@@ -369,7 +371,8 @@ class Scrub:
                 return _Marker(max(now_ms, self._asked_ms), b"").encode()
             return None
         if digested is None:
-            return marker.encode()  # repeat the span, because its end is not known here
+            # This replica has no digest of the last span, and so does not know where it ended. Repeat that span.
+            return marker.encode()
         waited_s = now_s - self._marked_s
         if waited_s < digested.bytes / self._settings.bytes_per_s:
             return None

@@ -95,7 +95,8 @@ async def supervise(
         code = await _watch(running, failure, stopping)
     finally:
         on_stopping()
-        for keeper in () if failure.done() else keepers:  # after a failure, it is stopping its children already
+        # After a failure, the keeper is already stopping its children, and must not be interrupted.
+        for keeper in () if failure.done() else keepers:
             keeper.cancel()
         for restarter in restarters:
             restarter.cancel()

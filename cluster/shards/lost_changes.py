@@ -28,7 +28,8 @@ def map_after_lost_changes(shard_map: ShardMap, placements: Mapping[int, Placeme
     known = len(shard_map.steps)
     further = [each.steps[known:] for each in placements.values() if each.steps[:known] == shard_map.steps]
     lost = max(further, key=len, default=())
-    # A lost assignment stays in effect, because its target may hold queues with those names by now.
+    # An assignment that shard 0 has lost is put back into the map, because its target shard may already hold queues
+    # that it matches.
     kept = tuple(step for step in lost if {step.source, step.target} <= shard_map.shards.keys())
     corrected = replace(shard_map, steps=(*shard_map.steps, *kept))
     shard = next((each for each in sorted(placements) if not _is_in_line(corrected, each, placements[each])), None)
@@ -72,7 +73,8 @@ class LostChanges:
         with suppress(ClusterError, ChangeRefusedError):
             found = await all_of(ask(router, shard, GetPlacement()) for shard in reports)
             placements = {shard: each.placement for shard, each in zip(reports, found, strict=True)}
-            # The compare-and-set, or the read of the map, proves that no change has begun since the reports.
+            # The compare-and-set of `put_map`, or else the read of the map,
+            # proves that no change has begun since the reports.
             if (changed := map_after_lost_changes(shard_map, placements)) is not None:
                 if await put_map(router, changed):
                     _log.warning("ending a change of the shards that a forced recovery has lost")

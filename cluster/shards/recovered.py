@@ -31,9 +31,10 @@ def map_after_recovery(shard_map: ShardMap, shard: int, members: Collection[str]
     if not kept or all(name in kept or node_of(name) == leaving for name in replicas):
         return None
     cause = f"Shard {shard} was recovered by force."
-    if change is not None and not is_moving:  # that change must end first
+    if change is not None and not is_moving:  # the change in progress must end first
         return tasks.cancelled(shard_map, cause) if change.phase == "copying" or shard_map.planned else None
-    # The survivor may have missed the end of a split. Ending an empty change gives it the current steps, and cleans up.
+    # The survivor may have missed the end of a split. Record an empty, cancelled change: ending it gives the survivor
+    # the current steps, and starts its cleanup.
     number = shard_map.changes + 1
     return replace(
         shard_map,
@@ -52,8 +53,8 @@ async def drop_lost_replicas(router: ShardRouter, shard: int) -> None:
     before = client.leader_report()
     if before is None or map_after_recovery(shard_map, shard, [each.name for each in before.members]) is None:
         return
-    # A deposed leader may not know a new replica yet. A read proves that this one has led since the map was known, and
-    # a leader reports a changed membership before it responds to a later read.
+    # A deposed leader may not know a new replica yet. A read proves that the reporting leader has led since the map was
+    # known, and a leader reports a changed membership before it responds to a later read.
     is_confirmed = isinstance(await router.ask_optional(shard, GetPlacement()), ShardPlacement)
     report = client.leader_report()
     if not is_confirmed or report is None or report.term != before.term:

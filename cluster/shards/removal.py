@@ -16,7 +16,7 @@ def shards_to_drain(shard_map: ShardMap, status: Status, node: str) -> list[int]
     """
     shards = sorted({shard_of(name) for name in shard_map.replicas if node_of(name) == node})
     members = {each.name: each for each in status.nodes}
-    if node not in members:  # removing it again has no effect
+    if node not in members:  # the node was removed already, and removing it again has no effect
         return []
     if members[node].reachable or shard_map.is_busy:
         return shards

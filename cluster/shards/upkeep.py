@@ -99,7 +99,8 @@ class Upkeep:
                     if each.reachable and each.role == "voter" and each.trouble is None
                 ]
         if (directory := self._router.shard_0.leader_report()) is not None:
-            leaders[0], candidates[0] = directory.node, []  # this counts too: its node also runs the controller
+            # The leader of shard 0 is never moved, but counts as load, because its node also runs the controller.
+            leaders[0], candidates[0] = directory.node, []
         if (handover := choose_handover(leaders, candidates)) is not None:
             self._handover_s = time.monotonic()
             self._router.data_shards[handover[0]].request_handover(handover[1])

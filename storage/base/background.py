@@ -84,7 +84,7 @@ class BackgroundTask(Generic[_T]):
         try:
             self._result = work(self._pause)
         except BaseException as error:
-            self._error = error  # re-raised by `ready`
+            self._error = error  # `ready` raises the error again
 
     def _pause(self, size: int) -> None:
         now_s = time.monotonic()

@@ -64,7 +64,8 @@ class Cipher:
     """Encrypts and decrypts records under one key. Thread-safe."""
 
     def __init__(self, key: bytes) -> None:
-        from cryptography.exceptions import InvalidTag  # a replica without encryption saves this import's memory
+        # Imported here, so that a replica without encryption does not spend memory on the library.
+        from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         self._invalid_tag = InvalidTag

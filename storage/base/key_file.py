@@ -39,7 +39,8 @@ def read_keys(path: Path | None) -> list[StorageKey]:
         return []
     try:
         found = path.stat()
-        if not stat.S_ISREG(found.st_mode) or found.st_size > FILE_BYTES_MAX:  # each of a node's processes reads it
+        # Each of a node's processes reads the file, so a pipe or a device would not work.
+        if not stat.S_ISREG(found.st_mode) or found.st_size > FILE_BYTES_MAX:
             raise StorageKeyError(f"the storage key {path} is not a small, regular file. {_REMEDY}")
         content = path.read_bytes()
     except OSError as error:

@@ -177,4 +177,5 @@ class _Copy:
 
     def _copied(self, size: int) -> None:
         self._done_bytes += size
-        self._on_progress(min(99, 100 * self._done_bytes // (2 * self._all_bytes + 1)))  # written, and read back
+        # The total is doubled, because every byte is first copied and then read back for verification.
+        self._on_progress(min(99, 100 * self._done_bytes // (2 * self._all_bytes + 1)))

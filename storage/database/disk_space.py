@@ -72,7 +72,8 @@ class DiskSpace:
         disk_bytes = free_bytes(self._directory)
         self._remove_damaged_store_if_needed(disk_bytes)
         if self._writes_in_place:
-            # Messages must leave one file for the next segment and one for compaction, or the two compete for the last.
+            # Messages must leave space for two files: the next segment, and the output of compaction. Otherwise those
+            # two would compete for the last free space.
             disk_bytes -= 2 * self._segment_bytes
         else:
             # On a copy-on-write file system, overwriting a preallocated file needs its size again before any is freed.

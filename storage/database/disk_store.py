@@ -116,7 +116,8 @@ class DiskStore:
         self._readers: list[SnapshotFile | BackgroundTask[Any]] = []
         self._installer: DiskSnapshotInstaller | None = None
         ensure_private_folder(directory)
-        find_key(directory, keys)  # before any file changes
+        # A missing or wrong key must raise before any file is changed.
+        find_key(directory, keys)
         self._lock = lock_directory(directory)
         try:
             finish_conversion(directory)
@@ -154,7 +155,9 @@ class DiskStore:
             self._state.close()
             raise
         self._witness = Witness(self._directory / STORE)
-        if self._log.has_lost_data:  # starting the next segment can destroy other evidence
+        # Record the loss in the witness file now,
+        # because starting the next segment can destroy the other evidence of it.
+        if self._log.has_lost_data:
             self._witness.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
         self.is_stateless = checkpoint.frame == 0 and self._log.last_index > 1
@@ -384,7 +387,8 @@ class DiskStore:
             self._witness_due_s = now_s + WITNESS_FRAME_S if log.has_changes else inf
             log.write(committed_index)
             log.sync()
-            # Only this file or a checkpoint can show after a power cut that a new segment has existed.
+            # After a power cut, only the witness file or a checkpoint can show that a new segment has existed. So sync
+            # the witness for a segment's first frame, unless a checkpoint follows.
             self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
         # Count applied entries too: even one that changes no record occupies the log until it is checkpointed.
         self._checkpoint_policy.record_changes(self._state.changes + (self.applied[0] - self.checkpoint_index), now_s)

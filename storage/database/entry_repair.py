@@ -166,7 +166,9 @@ class LogEntryRepair:
         self._begin_after(max((index for index in repaired + applied_indexes if index <= checkpoint_index), default=0))
         if recent:
             log.rewrite(recent)
-        self._checkpoint()  # first, because recovery must not find a compacted file inside the contiguous log
+        # Checkpoint before adding the repaired entries,
+        # because recovery must not find a compacted file inside the contiguous log.
+        self._checkpoint()
         if applied and log.add_repaired(applied, self._coverage(applied_indexes)):
             repaired += applied_indexes
         return [*repaired, *recent]
@@ -175,7 +177,8 @@ class LogEntryRepair:
         """Remove an applied entry from the contiguous log. A follower that lacks it will get a snapshot instead."""
         try:
             self._log.keep_from(index + 1)
-        except DamageError:  # even its term is lost
+        except DamageError:
+            # Even the entry's term is lost, so let the log begin after the checkpoint, whose term is known.
             self._log.keep_from(self._state.checkpoint.index + 1, self._state.checkpoint.term)
 
     def _coverage(self, indexes: list[int]) -> list[IndexRange]:

@@ -95,7 +95,8 @@ class LmdbState:
     def __init__(self, folder: Path, map_bytes: int, values: ValueCodec = PLAIN) -> None:
         """Open the state. Raises `DamageError`, `UnusableError` or an LMDB error."""
         self.path = folder / FILE
-        (folder / "lock.mdb").unlink(missing_ok=True)  # the reader table of a process that has exited
+        # The lock file holds the reader table of a process that has exited.
+        (folder / "lock.mdb").unlink(missing_ok=True)
         try:
             self.tables = open_tables(folder, map_bytes, shared=True, values=values)
         except NoMemoryError as error:

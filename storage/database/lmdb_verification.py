@@ -23,7 +23,8 @@ _TREE = struct.Struct("<4x HH 24x QQ")
 _OVERFLOW_HEADER = struct.Struct("<Q 2x HL")  # page number, flags, number of pages
 _OVERFLOW_PAGE = 4
 _NAMED_TREE = 2
-_TREE_FLAGS, _INTEGER_KEYS = 0x7E, 0x08  # the free list's other flags are those of the environment
+# Only these bits of the free list's flags describe the tree. The other bits are the flags of the environment.
+_TREE_FLAGS, _INTEGER_KEYS = 0x7E, 0x08
 _PAGE_SIZES = (4096, 8192, 16384, 32768)
 _DEPTH_MAX = 32
 
@@ -110,7 +111,8 @@ class _Verifier:
         _require(tree.depth <= _DEPTH_MAX and has_right_flags, tree.root, "is a root of another kind")
         previous = (b"", False)
         for number, key, value in () if tree.root == EMPTY else self._walk(tree.root, tree.depth, node_flags):
-            position = (key[::-1] if is_free_list else key, value is not None)  # its keys are little-endian
+            # The keys of the free list are little-endian integers, so they are reversed for the comparison.
+            position = (key[::-1] if is_free_list else key, value is not None)
             _require(previous < position, number, "has a key out of order")
             previous = position
             if value is not None:

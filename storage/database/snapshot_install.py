@@ -237,7 +237,8 @@ class DiskSnapshotInstaller:
             if values.key_id != self._state.tables.values.key_id:
                 self._convert(snapshot, path, pause)
             with path.open("rb") as file:
-                os.fsync(file.fileno())  # may be gigabytes, so leave little for `finish` to sync
+                # The file may have gigabytes. Sync it in the background now, so that `finish` has little left to sync.
+                os.fsync(file.fileno())
         except (Error, DamageError, UnusableError) as error:
             raise ValueError(f"the snapshot is damaged or incompatible: {error}") from error
         finally:
@@ -252,7 +253,7 @@ class DiskSnapshotInstaller:
                     raise SnapshotError(f"not enough space to convert a snapshot of {size} bytes: {available} are free")
                 copy_state(txn, snapshot, copy, self._state.tables.values, trimming(path, pause))
             with self._replacing:
-                if path.exists():  # otherwise it has been abandoned
+                if path.exists():  # otherwise the snapshot has been abandoned
                     copy.replace(path)
         except Error as error:
             raise classify_error("the snapshot could not be converted", error) from error

@@ -84,7 +84,8 @@ def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> Snaps
         try:
             needed_bytes = used_bytes(txn, tables.state)
             available = free_bytes(directory)
-            if available - needed_bytes < max(needed_bytes, reserve_bytes):  # this replica's own needs have priority
+            # Do not make a copy that would leave this replica short of space for its own writes.
+            if available - needed_bytes < max(needed_bytes, reserve_bytes):
                 raise SnapshotError(
                     f"not enough disk space for a snapshot of {needed_bytes} bytes: {available} are free"
                 )

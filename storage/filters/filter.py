@@ -238,7 +238,7 @@ class ObjectCheck:
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether any of the objects satisfies the nested filter."""
-        for found in self._objects(fields, counter):  # noqa: SIM110  a generator takes twice as long
+        for found in self._objects(fields, counter):  # noqa: SIM110 - `any` with a generator is half as fast
             if self._check.matches(found, counter):
                 return True
         return False
@@ -300,7 +300,7 @@ class AllOf:
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether every check matches."""
-        for check in self._checks:  # noqa: SIM110  a generator takes twice as long
+        for check in self._checks:  # noqa: SIM110 - `all` with a generator is half as fast
             if not check.matches(fields, counter):
                 return False
         return True
@@ -322,7 +322,7 @@ class AnyOf:
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether any alternative matches."""
-        for check in self._checks:  # noqa: SIM110  a generator takes twice as long
+        for check in self._checks:  # noqa: SIM110 - `any` with a generator is half as fast
             if check.matches(fields, counter):
                 return True
         return False

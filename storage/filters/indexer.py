@@ -196,7 +196,7 @@ class Indexer:
             found = list[Matched]()
             numbers = [each.number for each in behind if each.indexed_id <= chunk_id < each.until_id]
             if self._state.get(keys.unindexed_key(queue.number, chunk_id)) is not None:
-                pass_budget.read(0)  # `_match_new` will match it against all indexes
+                pass_budget.read(0)  # `_match_new` will match this chunk against all indexes
             else:
                 found = [self._match_chunk(queue, chunk_id, chunk, 0, numbers, pass_budget)]
             yield [each for each in found if each.matches or each.given_up], chunk_id + chunk.count

@@ -29,7 +29,7 @@ def any_of(tests: tuple[Test, ...]) -> Test:
     """Build a test that passes if any of `tests` does."""
 
     def test(value: Any) -> bool:
-        for one in tests:  # noqa: SIM110  a generator takes twice as long
+        for one in tests:  # noqa: SIM110 - `any` with a generator is half as fast
             if one(value):
                 return True
         return False

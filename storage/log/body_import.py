@@ -133,7 +133,7 @@ class BodyImport:
                         )
                     open_file.coverage.append((bodies.after + 1, bodies.upto + 1))
                     open_file.min_snapshot_index = max(open_file.min_snapshot_index, bodies.min_snapshot_index)
-                    # sync each batch, so that completing the file is no slower than any other step
+                    # Sync each batch, so that completing the file is no slower than any other step.
                     open_file.file.sync()
                     pause(len(bodies.data))
                 if self._open_file is not None and (

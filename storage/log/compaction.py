@@ -117,7 +117,9 @@ class Compaction:
             self._current = file
             for index, ranges in self._live.ranges(*span):
                 step(writer.add(index, *self._tolerance.read(file, index, ranges)))
-        self.size = 0  # `finish` truncates the file, which must not become a segment even if that then fails
+        # `finish` truncates the file. Clear the size first, so that the file is not reused as a segment even if
+        # `finish` then fails.
+        self.size = 0
         self.size = writer.finish([span for span, _ in coverage])
         self._verify(coverage, pause)
         self._files.rename(self.spare, compacted_name(self._number))

@@ -108,7 +108,8 @@ class EncryptedFiles:
     def read_disk(self, name: str, size: int | None = None) -> memoryview:
         """Read a file, or its first `size` bytes, bypassing the page cache."""
         stored = self._files.read_disk(name, None if size is None else _on_disk(size))
-        data = mmap.mmap(-1, max(len(stored), 1))  # unlike the heap, this is returned to the system afterwards
+        # Unlike heap memory, an anonymous mapping is returned to the system when it is freed.
+        data = mmap.mmap(-1, max(len(stored), 1))
         for number, end in enumerate(range(PAGE_BYTES, len(stored) + 1, PAGE_BYTES)):
             data.write(_decrypt(self._cipher, number, bytes(stored[end - PAGE_BYTES : end])))
         return memoryview(data)[: data.tell()][:size]

@@ -99,7 +99,8 @@ class SparePool:
                 reused.append(new_name)
             else:
                 self._wrong_size.append((new_name, size))
-        self._files.sync_names()  # before any write: recovery must not find new contents under an old name
+        # The new names must be durable before any write, because recovery must not find new contents under an old name.
+        self._files.sync_names()
         self._names.extendleft(reused)
         self._written += len(reused)
 
@@ -129,7 +130,8 @@ class SparePool:
                     raise
                 return
             self._names.append(name)
-        if not self._written and len(self._names) > 2:  # the others stay available in the meantime
+        # Write one spare in advance, but only if two others stay available in the meantime.
+        if not self._written and len(self._names) > 2:
             name = self._names.pop()
             try:
                 self._write(name, pause)

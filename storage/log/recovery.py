@@ -141,7 +141,9 @@ def recover_log(files: Files, checkpoint: Checkpoint, witnessed: int = 0) -> Rec
             i: fingerprint for i, fingerprint in scanned.damaged.items() if found.file_index.find(i) is segment
         }
     _set_log_bounds(checkpoint, found, has_damaged_files)
-    if found.loss:  # skip a number, so that a witness of it preserves the evidence until the next frame is written
+    # Skip a frame number. Once the witness file records it, the gap remains as evidence of the loss until the next
+    # frame is written.
+    if found.loss:
         found.frame = max(found.frame + 1, witnessed)
     return found
 

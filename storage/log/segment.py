@@ -131,7 +131,7 @@ class LogSegment:
         file = self._files.open(self.name)
         number = self.header.number
         footer = Footer(number, self._position, self.end - self.first)
-        # A file that was cut short grows again, or its footer would overwrite a frame.
+        # A file that was cut short must grow again, or its footer would overwrite a frame.
         needed_bytes = self._position + _trailer_bytes(footer.count, self._page_bytes)
         self.size = max(round_up_to_page(self.size, self._page_bytes), needed_bytes)
         file.pwritev([self._rows], self._position)
@@ -180,16 +180,17 @@ class LogSegment:
             return latest
         if index >= self.end:
             raise DamageError(f"log entry {index} is missing", [index])
+        # Read `_rows` only once: a background task may get here while the segment is being completed.
         position, rows = (
             (index - self.first) * ROW_BYTES,
             self._rows,
-        )  # Read `_rows` once: a background task may get here while the segment is being completed.
+        )
         if rows is None:
             row = read(self._files, self.name, ROW_BYTES, self._position + position, index)
         else:
             row = bytes(rows[position : position + ROW_BYTES])
         found = decode_row(self.header.salt, index, row)
-        if found is None and rows is None:  # rebuild the rows from the frames
+        if found is None and rows is None:  # the stored row is damaged, so rebuild the rows from the frames
             self._rows = scan(read_whole(self._files, self.name), self.header, ALL_FRAMES, self._page_bytes).rows
             return self._row(index)
         if found is None or found[0] == UNKNOWN:

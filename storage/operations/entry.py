@@ -89,7 +89,7 @@ ENTRY_HEADER = struct.Struct("<BQ")
 ENTRY_KIND = 0
 
 
-# --- operations: proposed, logged, applied by every replica -----------------------------------------------------------
+# --- operations: proposed, appended to the Raft log, applied by every replica -----------------------------------------
 
 
 class Forget(Command[Done], frozen=True, tag=10):

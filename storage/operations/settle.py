@@ -59,7 +59,8 @@ def _cost_of_claims(operation: Ack | Extend, layout: QueueLayout) -> int:
 
 
 def _cost_of_nack(nack: Nack, layout: QueueLayout) -> int:
-    return 2 * sum(claim.count for claim in nack.claims)  # each may change a dead-letter queue as well
+    # Each nacked message may change a dead-letter queue as well.
+    return 2 * sum(claim.count for claim in nack.claims)
 
 
 class Ack(Command["Settled"], frozen=True, tag=6):

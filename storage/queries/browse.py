@@ -187,7 +187,8 @@ def _summary(
     (stored,) = read_messages(state, chunk, position, position + 1)
     try:
         is_binary = bool(stored.properties) and decode_properties(bytes(stored.properties)).binary
-    except (msgspec.MsgspecError, UnicodeDecodeError):  # the message was garbled before it was logged
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        # The message was already garbled when it entered the Raft log.
         is_binary = True
     excerpt = None if is_binary else bytes(stored.body[:EXCERPT_BYTES]).decode(errors="ignore")
     error = _last_error(state, queue, chunk_id + position, (chunk_id, chunk, segment))

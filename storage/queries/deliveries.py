@@ -54,7 +54,8 @@ class DeliveryReader:
         for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
             first_id = taken.message_id
             end_id = taken.message_id + taken.count
-            while first_id < end_id:  # the chunk may have been split since
+            # The delivery may span several chunks, because its chunk may have been split since the receive.
+            while first_id < end_id:
                 found = self._chunk_of(queue, first_id)
                 if found is None:
                     later = self._state.first(keys.chunk_prefix(queue.number), keys.u64(first_id))
@@ -101,7 +102,7 @@ class DeliveryReader:
                 if next(kinds) is GarbledMessage:
                     claims.append(Claim(token, message_id, 1))
                     continue
-                # No lease has attempt 0, so the delivery is rebuilt from its chunk.
+                # No lease has attempt 0, so that value makes `received` rebuild the delivery from its chunk.
                 intact.deliveries.append(msgspec.structs.replace(taken, message_id=message_id, count=1, attempt=0))
                 if outcome.tokens:
                     intact.tokens.append(token)

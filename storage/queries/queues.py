@@ -171,7 +171,7 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
     """
     prefix = keys.ready_prefix(queue.number)
     start = b""
-    # Level 7 overlooks blocked groups, so that all nodes of a cluster with mixed releases report the same age.
+    # At level 7, blocked groups are left out, so that all nodes of a cluster with mixed releases report the same age.
     oldest_ms, read_bytes = (
         _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= BLOCKED_GROUPS_AGE_LEVEL else (0, 0)
     )

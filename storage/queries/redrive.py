@@ -256,7 +256,8 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
         return _next_undo(state, number, redrive, messages_max, budget)
     try:
         wanted = compiled_filter(redrive.filter, read_level(state))
-    except FilterError:  # a gateway accepted the filter, so it must run a different version
+    except FilterError:
+        # A gateway has accepted this filter, so that gateway must run another release.
         return StepRedrive(number, task, redrive.step, [], redrive.after, cause=REDRIVE_FILTER)
     choose = _chooser(queue, redrive.to, redrive.patterns)
     scan = _Scan(state, queue, redrive.after, redrive.until_id, wanted, choose, messages_max, budget)

@@ -87,7 +87,7 @@ def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
     cost = 0
     for number, may_match in _by_key(state, query) if query.by == "key" else _by_id(state, query):
         if cost and cost + 1 >= QUEUES_LOOKED_AT:
-            # Workflows have numbers and chunks too, and there may be millions, so the next query starts at a queue.
+            # Continue at a queue's number. Workflows have numbers and chunks too, and there may be millions of them.
             following = state.floor(keys.queue_key(0)[:1], keys.u32(number))
             return MessagesFound(found, None if following is None else keys.read_u32(following[0][1:]))
         cost += 1

@@ -130,7 +130,8 @@ class _Sample:
             return None
         for _, chunk, segment in segments:
             if not segment.due_ms:
-                # A batch that is retried with the head becomes ready again and again, so use its first delivery.
+                # Messages that are retried in one batch with the head become ready again and again, so their wait
+                # counts from their first delivery.
                 waiting_ms = segment.first_ms or segment.ready_ms or chunk.sent_ms
                 return _describe(head_id, head_chunk, head, max(head.first_ms, waiting_ms))
         return None
@@ -171,7 +172,8 @@ def _failing_schedules(state: State, after: str) -> FailingSchedules:
     for key, record in state.scan(keys.SCHEDULES, after.encode() + b"\0"):
         if bytes_left <= 0:
             return FailingSchedules(found, last)
-        bytes_left -= LIST_RECORD_BYTES + len(record) // 16  # a body is copied, which is much cheaper than decoding
+        # A body is only copied, which is much cheaper than decoding, so its bytes count for a sixteenth.
+        bytes_left -= LIST_RECORD_BYTES + len(record) // 16
         schedule = records.decode_schedule(record)
         last = key[1:].decode()
         plan = schedule.plan

@@ -118,7 +118,8 @@ def _read_result(
         if node.state is NodeState.FAILED:
             items.append(ResultItem(failure=read_node(state, workflow, node.cause)))
         elif node.state is not NodeState.SUCCEEDED or (only_final and not node.is_final):
-            continue  # only an invented `start` leads here, and it must not reveal other data
+            # Only a `start` that the client has made up leads to such a node, whose data must not be revealed.
+            continue
         elif node.kind == "chain":
             number = node.last_member
         elif node.kind == "group":

@@ -46,7 +46,8 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     """Create a key. The first must be an admin key, so that further keys can be created."""
     if level_of(operation) > work.level:
-        return Refused(MALFORMED)  # the same outcome as in releases of that level
+        # A release whose highest level is the current one refuses this operation in the same way.
+        return Refused(MALFORMED)
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:
         return Refused(ACCESS_KEY_EXISTS)

@@ -28,7 +28,8 @@ def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:
     match operation:
         case RecordBackup():
             last = find_last_backup(work.state) or LastBackup(0, 0)
-            # After a step back, an earlier record is dated in the future, and would hide overdue backups.
+            # After the calendar has stepped back, the last backup may be dated in the future. Keeping that date would
+            # hide overdue backups.
             is_future = work.level >= CALENDAR_LEVEL and last.at_ms > work.date_ms
             at_ms = operation.at_ms if is_future else max(last.at_ms, operation.at_ms)
             backup = LastBackup(at_ms, operation.every_ms or last.every_ms)
@@ -56,7 +57,8 @@ def _mark_restored(work: UnitOfWork, operation: MarkRestored) -> None:
         work.put_topic(topic)
     if operation.remove_keys:
         remove_all_keys(work)
-    work.state.delete(keys.LAST_BACKUP_KEY)  # those backups belong to the original cluster
+    # The recorded backups belong to the original cluster, not to the restored one.
+    work.state.delete(keys.LAST_BACKUP_KEY)
     _put_restore(work, Restore(operation.restored_to_ms, first_message_id(work) + gap, is_paused=True))
 
 
@@ -65,7 +67,8 @@ def _skip_ids(work: UnitOfWork, queue: Queue, gap: int) -> None:
     first_id = queue.next_id
     queue.next_id += gap
     if work.level < SKIPPED_IDS_LEVEL or not queue.history_from_id:
-        queue.history_from_id = queue.next_id  # this also forgets the acks of all restored messages
+        # Moving `history_from_id` also forgets which of the restored messages were acked.
+        queue.history_from_id = queue.next_id
     elif gap:
         work.state.put(keys.skipped_ids_prefix(queue.number) + keys.u64(first_id), keys.u64(queue.next_id))
 

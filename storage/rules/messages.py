@@ -155,6 +155,7 @@ def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:
     body_bytes, properties_bytes, _ = table(row, 1)
     if body_bytes + properties_bytes == block.size:
         return body_bytes
-    if work.state.read_checked(chunk.index, offset, ROW_BYTES) != row:  # continuing would make this replica diverge
+    # If the row is damaged only on this replica, continuing would make its state diverge.
+    if work.state.read_checked(chunk.index, offset, ROW_BYTES) != row:
         raise DamageError(f"the size of a message in log entry {chunk.index} is damaged", [chunk.index])
     return block.size  # the message was salvaged, and has this row on every replica

@@ -69,7 +69,8 @@ def _may_create_or_delete(operation: QueueOperation) -> bool:
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
-        return Refused(MALFORMED)  # the same outcome as in releases of that level
+        # A release whose highest level is the current one refuses this operation in the same way.
+        return Refused(MALFORMED)
     name = operation.queue
     settings = operation.settings
     queue = work.queue(name)
@@ -123,7 +124,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     queue.swept_id = 0
     work.schedule_retention(queue)
     if settings.rate is None:
-        queue.served_us = 0  # reset the state of a rate limit that was removed
+        queue.served_us = 0  # the queue no longer has a rate limit, so reset its state
     if not settings.single_active:
         queue.active = ""
         queue.active_until_ms = 0

@@ -138,7 +138,8 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
     if schedule is None or (schedule.version, schedule.next_ms) != (operation.version, operation.due_ms):
         return ScheduleFired("stale")
     if operation.targets and current_targets(work, _published(schedule, operation)) is None:
-        return ScheduleFired("stale")  # the leader routes the message again
+        # The topic's subscriptions have changed, so the leader must route the message again.
+        return ScheduleFired("stale")
     _cancel_alarm(work, schedule)
     schedule.next_ms = operation.next_ms
     schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0

@@ -38,7 +38,8 @@ def run_timers(work: UnitOfWork, steps_max: int) -> Outcome:
 def _take_turns(work: UnitOfWork, steps_max: int) -> int:
     """Give the lanes that are due their turns, in order. Returns the steps done; an idle turn counts as one."""
     if (old := lanes.first_timer(work.state, keys.OLD_LANE)) is not None:
-        lanes.ensure_turn(work, keys.OLD_LANE, keys.read_timer(old)[0])  # level 7 wrote no turn
+        # Timers that were set at level 7 have no turn yet.
+        lanes.ensure_turn(work, keys.OLD_LANE, keys.read_timer(old)[0])
     steps = 0
     while steps < steps_max and (found := work.state.first(keys.TURNS)) is not None:
         turn_ms, lane = keys.read_turn(found[0])
@@ -199,7 +200,8 @@ def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -
         chunk = work.chunk(queue, keys.read_u64(found[0][5:]))
         if chunk.record.sent_ms + queue.settings.retention_ms > work.now_ms:
             break
-        if lifetimes.may_be_over(chunk):  # otherwise it has its own expiry time and timer
+        # A chunk that cannot be over yet has an expiry time and a timer of its own.
+        if lifetimes.may_be_over(chunk):
             done, is_done = _expire_free(chunk, steps_max - steps)
             steps += done
             if not is_done:
@@ -232,7 +234,9 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
     work.state.delete(timer)
     if steps >= steps_max:  # continue after all timers that are already due
         work.set_timer(work.now_ms, kind, keys.u32(number))
-    elif is_queue and work.level >= TIMER_TURNS_LEVEL:  # the turns of cancelled delays and lifetimes may be years away
+    elif is_queue and work.level >= TIMER_TURNS_LEVEL:
+        # Renew the turns of the queue's lanes. Their timers were cancelled, but the turns would stay until they are
+        # due, which may take years.
         for cancelled in (keys.TIMER_CHUNK, keys.TIMER_EXPIRY, keys.TIMER_LIFETIME):
             lanes.renew_turn(work, keys.lane_of(cancelled, keys.u32(number)), steps)
     return steps

@@ -15,10 +15,12 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
     """Store the higher level. The rest of this entry still runs at the old one."""
-    # Reading `work.level` caches it before the record changes. An earlier raise in this entry is only in the record.
+    # Read `work.level` first, so that it caches the old level for the rest of the entry. Read the record too, because
+    # only it shows an earlier raise in this entry.
     level = max(work.level, read_level(work.state))
     if operation.level > level:
-        # A new cluster has applied no entry yet.
+        # The time is stored only for an existing cluster. A new one has applied no entry yet,
+        # and so has no shard record.
         if level < UPGRADES_LEVEL and work.state.get(keys.SHARD_KEY) is not None:
             work.state.put(keys.UPGRADE_TIME_KEY, keys.u64(work.now_ms))
         if level < SEQUENCE_NUMBERS_LEVEL <= operation.level and work.state.get(keys.SHARD_KEY) is not None:

@@ -238,7 +238,8 @@ class UnitOfWork:
 
     def remove_queue(self, queue: Queue) -> None:
         """Retire a queue's number. A timer deletes the records under that number."""
-        self._write_histories()  # that timer may run in this same entry
+        # Write the histories now, because the timer that deletes them may run in this same entry.
+        self._write_histories()
         self.state.delete(keys.queue_key(queue.number))
         self.tails.pop(queue.number, None)
         self.record_ended(queue, 0, queue.next_id)
@@ -388,7 +389,7 @@ class UnitOfWork:
             queue.unindexed += 1
         chunk.update()
         self.state.put(keys.chunk_key(queue.number, chunk_id), records.encode(record))
-        chunk.is_changed = False  # it was just written
+        chunk.is_changed = False  # the chunk was just written
         self.state.put(keys.entry_key(record.index, queue.number, chunk_id), self.fingerprint_of(record.index))
         return chunk
 

@@ -69,7 +69,8 @@ def moved(chunk: ChunkHandle, target: Queue, message_id: int) -> None:
 def removed(chunk: ChunkHandle, segment: Segment, event: str) -> None:
     """Record that a chunk's message has left its queue with this event of `storage.work.history`."""
     if (found := find_step(chunk.work.state, chunk.queue.number, chunk.id, chunk.record)) is not None:
-        # A consumer of a dead-letter queue may only log the message. A late ack follows it there without an attempt.
+        # An ack in a dead-letter queue does not prove that the step ran: the consumer may merely have recorded the
+        # message. A late ack from the step's own worker differs in that the message has had no attempt there.
         is_discarded = segment.attempts and _is_in_dead_letter_queue(chunk.queue, segment)
         _end(chunk.work, *found, history.CANCELLED if is_discarded else event)
 

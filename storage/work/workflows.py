@@ -96,7 +96,8 @@ class OpenWorkflow:
         key = stored.workflow_key(self.record.number)
         if self.is_deleted:
             self.work.state.delete(key)
-            if self.work.state.get(id_key := stored.id_key(self.record.id)) == key[-4:]:  # or else it has been reused
+            # Keep the id's record if another workflow has reused the id.
+            if self.work.state.get(id_key := stored.id_key(self.record.id)) == key[-4:]:
                 self.work.state.delete(id_key)
         else:
             self.work.state.put(key, records.encode(self.record))

@@ -32,7 +32,8 @@ def queue_settings(arguments: Mapping[str, Any]) -> dict[str, Any]:
         elif name in ("x-max-length", "x-max-length-bytes") and value:
             settings["messages_max" if name == "x-max-length" else "bytes_max"] = int(value)
             settings["overflow"] = OVERFLOW.get(arguments.get("x-overflow", "drop-head"), "reject")
-        elif name == "x-delivery-limit" and int(value) < 1000:  # It counts redeliveries, and -1 is unlimited.
+        elif name == "x-delivery-limit" and int(value) < 1000:
+            # `x-delivery-limit` counts only redeliveries, and -1 means unlimited.
             settings["attempts_max"] = max(int(value) + 1, 0)
         elif name.startswith("x-") and name not in ALWAYS_MET and not (name == "x-overflow" and value in OVERFLOW):
             warn_ignored("queue", {name: value})

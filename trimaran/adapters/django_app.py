@@ -85,7 +85,8 @@ class DjangoApp(App):
         """The result ids of failed tasks for which `task_finished` has been sent, until their failure hook runs."""
         self._functions: dict[str, Any] = {}
         self._add(PLAIN)
-        self._add(TIMED, timeout=1)  # The timeout that applies is that of the task that `find_task` returns.
+        # This timeout is a placeholder. The one that applies is that of the task that `find_task` returns.
+        self._add(TIMED, timeout=1)
         self.on_failure(self._report_failure)
         for task in list(_DEFINITIONS.values()):
             if task.backend == backend.alias and (not backend.queues or task.queue_name in backend.queues):
@@ -97,7 +98,8 @@ class DjangoApp(App):
         queue = sanitize_name(task.queue_name)
         if queue not in self.queues or self._functions.get(path) is not task.func:
             with _LOCK:
-                self.queues = {queue: self._queue_settings} | self.queues  # Other threads may be iterating.
+                # Replace the dictionary instead of changing it, because other threads may be iterating over it.
+                self.queues = {queue: self._queue_settings} | self.queues
                 if self._functions.get(path) is not task.func:
                     self._define(task)
         return self.tasks[path]
@@ -122,7 +124,8 @@ class DjangoApp(App):
         _DEFINITIONS[path] = definition
 
     def _add(self, name: str, **options: Any) -> None:
-        def run(path: str = name, args: Any = (), kwargs: Any = None) -> Record:  # A schedule passes no arguments.
+        # The parameters have defaults, because a schedule passes no arguments.
+        def run(path: str = name, args: Any = (), kwargs: Any = None) -> Record:
             record: Record = self._call(lambda: self._backend.run(path, list(args), kwargs or {}))
             return record
 
@@ -165,5 +168,6 @@ class DjangoApp(App):
             if module_has_submodule(config.module, "tasks"):
                 try:
                     import_module(f"{config.name}.tasks")
-                except ImportError as error:  # It may be meant for another task framework, which is not installed.
+                except ImportError as error:
+                    # The module may be meant for another task framework, which is not installed.
                     log.warning("cannot import %s.tasks, so its schedules are not created: %r", config.name, error)

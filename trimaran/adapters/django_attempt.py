@@ -74,9 +74,8 @@ def run_attempt(backend: Any, path: str, args: list[Any], kwargs: dict[str, Any]
 
     def finish(status: str) -> None:
         record["finished_at"] = _now(record["last_attempted_at"])
-        if (
-            backend.app.in_test_thread is None
-        ):  # The task may have broken or outlasted the connection that receivers use.
+        # The task may have broken or outlasted the database connection that the signal's receivers use.
+        if backend.app.in_test_thread is None:
             close_old_connections()
         if message.is_held:  # Otherwise the attempt has timed out or was cancelled, and its outcome does not count.
             signals.task_finished.send_robust(type(backend), task_result=to_result(backend, record, result_id, status))
@@ -85,7 +84,7 @@ def run_attempt(backend: Any, path: str, args: list[Any], kwargs: dict[str, Any]
         task = load_task(path)
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         returned = task.call(*context, *result.args, **result.kwargs)
-        # `TaskResult` applies Django's rules for JSON values to its arguments.
+        # Pass the return value as an argument, because `TaskResult` applies Django's rules for JSON values to those.
         (record["return"],) = to_result(backend, record | {"args": [returned]}, result_id, "RUNNING", task).args
     except RetryLater:
         raise

@@ -112,20 +112,23 @@ def fetch(client: Client, result_id: str, outbox: str | None = None) -> tuple[Re
     except NotFound:
         raise missing from None
     fate = completion.get("fate", {})
-    if message is None and "queue" in fate and "message_id" in fate:  # It is in a dead-letter queue.
+    if message is None and "queue" in fate and "message_id" in fate:
+        # The message has moved to a dead-letter queue.
         message = _message(client, fate["queue"], fate["message_id"])
     try:
         record: Record = json.loads(completion.get("note", "{}"))
         if message is not None:
             record = _update(record, message)
         attempts = len(record["worker_ids"])
-    except (ValueError, TypeError, KeyError):  # Nothing is stored, or it is not a Django task.
+    except (ValueError, TypeError, KeyError):
+        # Nothing is stored, or the message is not a Django task.
         raise missing from None
     if completion["state"] not in ("gone", "dead"):
         return record | {"finished_at": None}, "RUNNING" if completion["state"] == "leased" else "READY"
     if "return" in record:
         return record, "SUCCESSFUL"
-    if fate.get("event") == "acked":  # The note is that of an earlier attempt: the disks were full at the ack.
+    # The task was acked without its result, because the disks were full. The note is from an earlier attempt.
+    if fate.get("event") == "acked":
         raise missing
     if not record.get("finished_at") or record.get("recorded_attempts", attempts) < attempts:
         # The last attempt could not record its end, or the task was removed while it waited.

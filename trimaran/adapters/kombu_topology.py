@@ -211,7 +211,8 @@ class Topology(virtual.Channel):
         try:
             self._client.request("PUT", path, params)
         except APIError as rejection:
-            if (info := self._infos.get(queue)) and info["settings"]["fifo"]:  # This failure stops a Celery worker.
+            # A failed binding stops a Celery worker, so warn about the queue's rules now.
+            if (info := self._infos.get(queue)) and info["settings"]["fifo"]:
                 warn_celery_about_rules(info)
             if rejection.error_type != "subscription-limit" or not self._delete_stale_bindings(exchange):
                 raise
@@ -228,7 +229,8 @@ class Topology(virtual.Channel):
         ]
         for name in stale:
             with suppress(NotFound):
-                if not self._client.request("GET", f"{path}/{name}")["queue_exists"]:  # Its owner may be back.
+                # Check again just before deleting, because the queue's owner may have declared it again.
+                if not self._client.request("GET", f"{path}/{name}")["queue_exists"]:
                     self._client.request("DELETE", f"{path}/{name}")
         return bool(stale)
 

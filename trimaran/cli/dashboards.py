@@ -51,7 +51,8 @@ def export(
     texts[directory / ALERTS] = alerts.replace('job="trimaran"', f'job="{job}"')
     try:
         for path, text in texts.items():
-            if not force and path.exists() and path.read_bytes() != text.encode():  # users edit thresholds
+            # Never overwrite a changed file silently, because users edit the thresholds.
+            if not force and path.exists() and path.read_bytes() != text.encode():
                 raise CommandError(f"{path} exists and differs: choose another directory, or replace it with --force")
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():

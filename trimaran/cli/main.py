@@ -170,7 +170,8 @@ def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
 def run(tokens: Sequence[str]) -> int:
     """Run one command line and return its exit code. Only a bug raises an exception."""
     try:
-        check_platform(tokens)  # also here, since --help imports a command without launching it
+        # The platform is checked here too, because --help imports a command without launching it.
+        check_platform(tokens)
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
     except CycloptsError as error:
         print_stderr(f"trimaran: {error}")
@@ -182,7 +183,8 @@ def run(tokens: Sequence[str]) -> int:
         print_stderr(f"trimaran: {error}")
         return Exit.FAILED
     except ImportError as error:
-        missing = error.__cause__ or error  # cyclopts raises its own where a command cannot be imported
+        # If a command cannot be imported, cyclopts wraps the error in an `ImportError` of its own.
+        missing = error.__cause__ or error
         if not isinstance(missing, ModuleNotFoundError) or f"{missing.name}.".startswith("trimaran."):
             raise
         print_stderr("trimaran: this command needs the extra `server`: pip install '/path/to/trimaran[server]'")

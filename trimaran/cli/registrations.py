@@ -64,7 +64,7 @@ def _commands(kind: str) -> App:
     app.command(list_, name="list")
     app.command(register)
     app.command(unregister)
-    app.command(unregister, name="forget", show=False)  # its former name
+    app.command(unregister, name="forget", show=False)  # the command's former name
     return app
 
 

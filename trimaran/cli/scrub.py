@@ -135,7 +135,8 @@ def _wait(client: Client, requested_ms: dict[int, int], first: Status, timeout_s
             for (shard, name), replica in replicas.items()
             if replica["reachable"]
             and shard in requested_ms
-            and (not shard or (shard, name) in before)  # a replica that a move has added since has missed the request
+            # A replica that a move has added since the request has missed that request.
+            and (not shard or (shard, name) in before)
         }
         for key in _damaged(replicas) & progress.keys():
             progress[key] = now_s >= repair_deadlines_s.setdefault(key, min(now_s + REPAIR_S, timeout_s))

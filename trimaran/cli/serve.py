@@ -47,7 +47,7 @@ def _import_structlog_without_rich() -> None:
         try:
             import structlog  # noqa: F401
         finally:
-            del sys.modules["rich"]  # error messages and help need it
+            del sys.modules["rich"]  # error messages and help need `rich`
 
 
 def _signature() -> inspect.Signature:

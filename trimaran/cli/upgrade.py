@@ -144,7 +144,8 @@ def reasons_against_stopping(cluster: Status, name: str, needed_index: int | Non
         )
     if needed_index is None or leader_of(cluster, shard) is None:
         return [in_shard(shard, "no leader is known")]
-    # If sends are refused already, a full node is as good as any, and a restart with a higher limit is the remedy.
+    # If so many disks are full that sends are refused already, full nodes count as ready. The remedy is a restart with
+    # a higher limit, which this check must not block.
     if 2 * sum("shortage" in node for node in voters) >= len(voters):
         others = [node | {"trouble": None} if is_ready(node) else node for node in others]
     reasons = [f"{node['name']} {reason}" for node in others if (reason := _not_ready_reason(node, needed_index))]

@@ -164,5 +164,6 @@ def _accepting(function: Callable[..., Any], renames: Renames) -> Callable[..., 
         return await function(*args, **(kwargs if aliases.isdisjoint(kwargs) else translate(kwargs, renames, owner)))
 
     wrapper = functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call)
-    vars(wrapper)["legacy_arguments"] = renames  # Read by the check of earlier releases' public names.
+    # The test of earlier releases' public names reads this attribute.
+    vars(wrapper)["legacy_arguments"] = renames
     return wrapper

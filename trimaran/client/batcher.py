@@ -59,7 +59,9 @@ class Batcher(Generic[A, B]):
         try:
             while self._waiting:
                 await self._send(self._next_batch())
-        finally:  # Do not wait for the done callback: a submit before it runs would rely on this finished task.
+        finally:
+            # Deregister now instead of in the done callback. A submit before that callback would rely on this finished
+            # task to send its item.
             self._in_flight.discard(asyncio.current_task())
 
     def _next_batch(self) -> list[tuple[A, asyncio.Future[B]]]:
@@ -85,9 +87,8 @@ class Batcher(Generic[A, B]):
         while batch:
             try:
                 results = await self._send_batch([item for item, _ in batch])
-                for (_, future), result in list(
-                    zip(batch, results, strict=True)
-                ):  # `list` makes `zip` check the lengths before any result is set.
+                # `list` makes `zip` check the lengths before any result is set.
+                for (_, future), result in list(zip(batch, results, strict=True)):
                     if not future.done():
                         future.set_result(result)
                 return

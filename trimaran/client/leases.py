@@ -148,10 +148,12 @@ class Leases:
             results = response.document["results"]
         except NotFound:
             results = [{"status": "stale"}] * len(messages)
-        except (APIError, Unavailable, TimeoutError):  # Retried on later ticks, until the leases expire.
+        except (APIError, Unavailable, TimeoutError):
+            # Later ticks retry the extension, until the leases expire.
             return
         for message, result in zip(messages, results, strict=True):
             if result["status"] == "extended":
                 message.lease_deadline_s = max(message.lease_deadline_s, sent_s + lease_ms / 1000)
-            elif message.is_held:  # Otherwise it was settled in the meantime.
+            elif message.is_held:
+                # A message that is no longer held was settled in the meantime.
                 message.mark_lost("the message was cancelled or its lease expired")

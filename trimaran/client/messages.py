@@ -136,7 +136,8 @@ class AsyncMessage(BaseMessage[T]):
         except APIError:  # The message is still unsettled.
             self.queue.client.leases.track(self)
             raise
-        if is_acked is None:  # An earlier attempt, whose response was lost, may have acked it.
+        # An earlier attempt, whose response was lost, may have acked the message.
+        if is_acked is None:
             is_acked = await self._is_gone()
         if not is_acked:
             raise LeaseLost(f"cannot ack {self!r}: its lease was lost")
@@ -349,7 +350,8 @@ def describe_error(error: BaseException) -> str:
 def _stops_consumer(error: BaseException, worker: asyncio.Task[Any] | None) -> bool:
     """Whether `error` is a request to stop the consumer, which says nothing about the message."""
     if isinstance(error, asyncio.CancelledError):
-        return worker is not None  # The block of a blocking consumer has no task that could have been cancelled.
+        # A blocking consumer has no task that could have been cancelled, so there the error came from its own code.
+        return worker is not None
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
 
 

@@ -238,9 +238,8 @@ class Nodes:
             if not pause_s:
                 _demote(self.urls, url)
                 pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0)
-            first_failure_s = (
-                first_failure_s or time.monotonic()
-            )  # The retry timeout starts at the first failure, so it excludes long-poll time.
+            # The retry timeout starts at the first failure, so it excludes the wait of a long poll.
+            first_failure_s = first_failure_s or time.monotonic()
             elapsed_s = time.monotonic() - first_failure_s
             has_tried_all = attempts >= len(self.urls) or failure.pause_s
             if (has_tried_all and elapsed_s + pause_s > self.retry_timeout_s) or untrusted >= len(self.urls):

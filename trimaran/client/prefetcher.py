@@ -177,8 +177,11 @@ class Prefetcher:
     async def _run(self) -> None:
         try:
             for subscription in self._subscriptions.values():
-                subscription.start()  # An error has stopped it.
-            await self._poll()  # Further queues are usually added meanwhile, before one gets all of the capacity.
+                # Restart the subscriptions that an error has stopped.
+                subscription.start()
+            # Poll first. Further queues are usually added meanwhile,
+            # before a single subscription gets all of the capacity.
+            await self._poll()
             while True:
                 self._changed.clear()
                 error, self._error = self._error, None
@@ -209,7 +212,8 @@ class Prefetcher:
         for subscription in self._subscriptions.values():
             if len(self._subscriptions) > 1:
                 subscription.set_credit(1 if self._wants_more else subscription.credit)
-            # Workers adjust their limit all the time, and lowering the credit interrupts the node's receive.
+            # Tolerate small differences: workers adjust their limit all the time, and lowering the credit interrupts
+            # the node's receive.
             elif subscription.credit > capacity * 1.25 or capacity > len(self.fetched) + 2 * subscription.credit:
                 subscription.set_credit(capacity)
 
@@ -241,7 +245,8 @@ class Prefetcher:
         """Stop the work on a queue's messages as far as possible, because other consumers may be about to get them."""
         buffered = [each for each in _of_queue(self.fetched, queue) if self.fetched.pop(each.receipt, None)]
         stopped = [each for each in _of_queue(self.unsettled, queue) if each.is_held and self._can_stop(each)]
-        queue.client.start_release([*buffered, *stopped])  # If they are still leased, this saves their attempt.
+        # If the messages are still leased, releasing them keeps this delivery from counting as an attempt.
+        queue.client.start_release([*buffered, *stopped])
         for message in stopped:
             message.mark_lost("the connection to the cluster broke, and could not be restored in time")
         self._changed.set()

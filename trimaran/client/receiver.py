@@ -87,7 +87,8 @@ class Receiver(Generic[T]):
         while self._fetched:
             try:
                 message = self._fetched.popleft()
-            except IndexError:  # `_check_away` has released it on another thread.
+            except IndexError:
+                # `_check_away` has released the last message on another thread.
                 break
             if message.is_held:
                 if self._fetched:  # The next message can be processed while this one's ack is in flight.
@@ -138,7 +139,8 @@ class Receiver(Generic[T]):
             return
         self._streak = 0
         self._subscription.set_credit(0)
-        if self._prefetch == 1:  # A larger prefetch permits a buffer.
+        # Release the buffered messages, unless the application has asked for a buffer with a larger prefetch.
+        if self._prefetch == 1:
             unseen = []
             with suppress(IndexError):  # Another thread may take the oldest message meanwhile.
                 while True:

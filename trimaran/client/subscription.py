@@ -106,7 +106,8 @@ class Subscription(Generic[T]):
         if (task := self._task) is not None:
             task.cancel()
             await asyncio.wait({task})
-            if self._task is task:  # It was cancelled before it started.
+            # The task was cancelled before it started, so it has not reset the subscription itself.
+            if self._task is task:
                 self._reset()
 
     def carry(self, receipts: list[str]) -> asyncio.Future[Response | None]:
@@ -116,7 +117,8 @@ class Subscription(Generic[T]):
         return self._carried[1]
 
     async def _run(self) -> None:
-        wait_s = 0.0  # Older leaders report a missing queue only at the end of a long poll.
+        # The first poll does not wait, because older leaders report a missing queue only at the end of a long poll.
+        wait_s = 0.0
         try:
             while True:
                 if wait_s or not self._stays_subscribed:
@@ -124,7 +126,9 @@ class Subscription(Generic[T]):
                 stream = None if self._carried else await self._queue.client.nodes.stream(is_urgent=self._is_urgent)
                 if stream is not None:
                     await self._follow(stream)
-                    await self._poll(0)  # This finds a working node, or raises the stream's error with its remedy.
+                    # The stream has ended or refused. A poll finds a working node,
+                    # or raises the stream's error with its remedy.
+                    await self._poll(0)
                 if stream is None or stream.is_open:  # An open stream has refused the subscription for now.
                     await self._poll(min(wait_s, URGENT_RETRY_S) if self._is_urgent else wait_s)
                 wait_s = WAIT_S

@@ -191,7 +191,8 @@ def known_hosts(directory: Path) -> dict[str, list[str]]:
     except (OSError, msgspec.MsgspecError) as error:
         raise CertificateError(f"{directory / HOSTS} cannot be read: {error}; repair or delete it") from error
     for path in sorted(directory.glob(f"*/{NODE_CERT}")):
-        with suppress(CertificateError):  # a damaged certificate is a reason to issue a new one
+        # Skip a damaged certificate, which may be the very reason for issuing a new one.
+        with suppress(CertificateError):
             known[path.parent.name] = [host for host in _hosts(_read(path)[0]) if host != path.parent.name]
     return known
 

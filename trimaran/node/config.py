@@ -87,7 +87,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     store_bytes_max: Annotated[
         int,
-        # This reserves address space, not disk. It costs nothing until it is used, so the default is generous.
+        # This size reserves address space, not disk. It costs nothing until it is used, so the default is generous.
         _setting("Maximum size of the store. It is not allocated in advance.", ge=64 * MIB, le=64 * 1024 * GIB),
     ] = 256 * GIB
     disk_reserve_bytes: Annotated[
@@ -196,7 +196,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     insecure_listen: Annotated[
         bool,
-        # Without this, remote clients need an access key, and so are rejected until one exists.
+        # Without this setting, remote clients need an access key, and so are rejected until one exists.
         _setting(
             "While no access key exists, accept native API requests from other machines too. Any client that can "
             "reach --http then has full access."

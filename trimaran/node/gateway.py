@@ -53,7 +53,7 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
     if not config.otlp_url:
         await _serve(config, gateway, ShardRouter)
         return
-    from trimaran.api.monitoring import otlp, spans  # these need the `tracing` extra
+    from trimaran.api.monitoring import otlp, spans  # these modules need the `tracing` extra
 
     with otlp.exporting(config.otlp_url, config.node) as tracer:
         await _serve(config, gateway, spans.TracingClient, spans.Spans(tracer, config.trace_percent).middleware)

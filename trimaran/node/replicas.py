@@ -64,7 +64,8 @@ class DataReplicas:
 
     def _create_directories(self) -> None:
         for name in self._layout.replicas_on(self._template.node):
-            with suppress(OSError):  # the replica reports a failed disk
+            # If the disk has failed, the replica reports that itself.
+            with suppress(OSError):
                 if not (directory := directory_of(self._data, name)).exists():
                     write_no_members(directory)
 
@@ -73,7 +74,8 @@ class DataReplicas:
         return read_members(directory_of(self._data, name))
 
     def _may_start(self, name: str) -> bool:
-        with suppress(OSError):  # the replica reports a failed disk
+        # If the disk has failed, the replica reports that itself.
+        with suppress(OSError):
             if predates_founding(self._layout, name, self._recorded(name)):
                 _log.warning(f"{FILE} is older than a replica, which waits until shard 0 has caught up", replica=name)
                 return False
@@ -118,6 +120,7 @@ class DataReplicas:
             )
             return
         _log.info("deleting a retired replica", replica=name, directory=str(directory))
-        for path in (directory / STORE, directory):  # an interruption must not leave a store without its membership
+        # Delete the store first, because an interruption must not leave a store without its membership.
+        for path in (directory / STORE, directory):
             await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
         (self._data / "shard-0" / socket_name(name)).unlink(missing_ok=True)

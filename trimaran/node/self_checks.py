@@ -72,7 +72,8 @@ class SelfChecker:
         seal = self._ring.seal_file
         if not self._derived_from or seal.path is None:
             return
-        with suppress(SealError):  # `check_seal_key` reports it
+        # `check_seal_key` reports an unreadable key.
+        with suppress(SealError):
             if seal.sealer().fingerprint != self._derived_from:
                 try:
                     self._derived_from = await asyncio.to_thread(self._derive, seal.path)

@@ -43,7 +43,8 @@ def check_keys(config: Config) -> list[Path]:
     try:
         used = {directory: find_key(directory, keys) for directory in _stores(config)}
     except PermissionError:
-        return []  # claiming the directory explains this better
+        # Claiming the data directory fails next, with a clearer message.
+        return []
     return [directory for directory, key in used.items() if keys and key != keys[0]]
 
 

@@ -92,7 +92,7 @@ def to_workflow_row(
     for node in part["nodes"]:
         if "message" in node:
             _check(node["message"])
-    # The rows of the earlier parts are gone, so the cluster must wait for this one however long the relay is down.
+    # The rows of the earlier parts are gone, so the cluster must wait for this part however long the relay is down.
     text = msgspec.json.encode(part | {"timeout_ms": HOLD_MS_MAX}).decode()
     return Row(uuid, WORKFLOWS + queue, workflow_id, text, msgspec.json.encode(settings_by_queue).decode())
 

@@ -70,7 +70,9 @@ class Sender:
             ClaimLost: Another relay has taken over.
             DatabaseError: The database failed. The claim expires.
         """
-        if not await self._store.sendable(self.destination, 1):  # Polling behind a parked row must not write.
+        # Look for a sendable row before claiming. A claim writes to the database, and rows that wait behind a parked
+        # row would cause that write at every poll.
+        if not await self._store.sendable(self.destination, 1):
             return False
         if (claimed := await self._store.claim(self.destination)) is None:
             return False

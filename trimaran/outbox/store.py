@@ -178,7 +178,8 @@ class Store:
     async def read(self, destination: str, ids: list[int]) -> Sequence[Sequence[Any]]:
         """Return the id and the arguments of `to_message` for those of these rows that the destination still has."""
         message = f"CASE WHEN {self._sql.message_bytes} <= {ROW_BYTES_MAX} THEN message END"
-        return await self._run(  # The concatenation keeps the planner from scanning the whole destination.
+        # The concatenation with '' keeps the query planner from scanning all rows of the destination.
+        return await self._run(
             f"""
             SELECT id, format, uuid, message_group, {message} FROM {ROWS}
             WHERE {self._sql.has_id} AND destination || '' = :destination ORDER BY id""",

@@ -242,7 +242,8 @@ class App(Aliased):
                 f"queue {task.queue}: raise that, or give the task a queue of its own"
             )
         if times is not None:
-            task.signature.bind((), {})  # Periodic tasks are called without arguments.
+            # Fail now if the task needs arguments, because periodic tasks are called without any.
+            task.signature.bind((), {})
         if is_repeat:
             log.warning(
                 "task %s is registered twice, so its first function, options and schedule are discarded: pass name= "
@@ -366,7 +367,8 @@ class App(Aliased):
         """Create a task queue, or apply the settings given in `queues` to it. Make it allow its tasks' `attempts`."""
         try:
             await self._set_up_queue(queue)
-        except NotFound:  # It was deleted between two requests, or this access key cannot create it.
+        except NotFound:
+            # The queue was deleted between two requests, or this access key cannot create it.
             await self._set_up_queue(queue)
 
     async def _set_up_queue(self, queue: AsyncQueue[Any]) -> None:

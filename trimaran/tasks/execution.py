@@ -147,9 +147,8 @@ class Execution:
         else:
             result = await self._runner.run_blocking(call, partial(copy_context().run, _call_blocking, call))
         try:
-            while isinstance(
-                result, CoroutineType
-            ):  # Under a decorator, an `async` function's coroutine is the result.
+            # If a regular decorator wraps an `async` function, the call returns a coroutine that still has to run.
+            while isinstance(result, CoroutineType):
                 result = await self._runner.run_async(call, result)
         except (SystemExit, KeyboardInterrupt) as error:
             raise _as_exception(error) from error
@@ -169,7 +168,8 @@ class Execution:
         """Retry or dead-letter the job, as the task's policy says."""
         message = self.message
         policy = self._running.retry if self._running else RetryPolicy()
-        if isinstance(error, RetryLater):  # The message's block releases it.
+        # Leaving the message's `async with` block releases the message.
+        if isinstance(error, RetryLater):
             self.outcome = "postponed"
             return
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
@@ -197,7 +197,8 @@ def _call_blocking(call: Call) -> Any:
     try:
         return call.task.signature.call(call.arguments)
     except BaseException as error:
-        if isinstance(error, Exception) and not isinstance(error, StopIteration):  # A future cannot carry the others.
+        # A future cannot carry `StopIteration` or an error outside `Exception`, so those are converted.
+        if isinstance(error, Exception) and not isinstance(error, StopIteration):
             raise
         raise _as_exception(error) from error
 

@@ -69,7 +69,7 @@ class JobRef(Generic[T]):
             state = await observe(client, self.queue, self.id)
             if state.id == self.id:
                 raise
-            await client.queue(state.queue, str).cancel(state.id)  # It was redriven, and has a new id.
+            await client.queue(state.queue, str).cancel(state.id)  # The job was redriven, and has a new id.
 
 
 class Job(Aliased, Generic[T]):

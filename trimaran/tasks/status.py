@@ -63,9 +63,10 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
     if found["state"] != "gone":
         return JobState(_STATES[found["state"]], queue, job_id, note, found.get("reason", ""))
     fate = found["fate"]
-    if fate.get("queue") == queue and fate["message_id"] != job_id:  # It was redriven.
+    if fate.get("queue") == queue and fate["message_id"] != job_id:  # The job was redriven, and has a new id.
         return await observe(client, queue, fate["message_id"], wait_s)
-    if fate.get("state") == "acked":  # A worker may have finished it in the other queue, for example by a late ack.
+    # A worker may have finished the job in the other queue, for example by a late ack.
+    if fate.get("state") == "acked":
         with suppress(NotFound):
             if (later := await observe(client, fate["queue"], fate["message_id"])).note is not None:
                 return later

@@ -64,7 +64,8 @@ class Task(Aliased, Generic[P, R, T]):
     """
 
     def __init__(self, app: TaskSender, function: Callable[P, R], name: str, queue: str) -> None:
-        update_wrapper(self, function)  # First, because it copies the function's attributes over this object's.
+        # `update_wrapper` comes first, because it copies the function's attributes over this object's.
+        update_wrapper(self, function)
         self.app = app
         self.function = function
         self.name = name

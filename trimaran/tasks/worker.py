@@ -155,7 +155,7 @@ class Worker(Aliased):
         """Create the queues and schedules, retrying until the cluster is available, and then start fetching."""
         await call_start_hooks(self.app, self._runner.threads)
         watch_queues(self._queues)
-        self._context = copy_context()  # Every job starts from a copy of it.
+        self._context = copy_context()  # Every job starts from a copy of this context.
         self._has_called_start_hooks = True
         while True:
             try:
@@ -246,7 +246,8 @@ class Worker(Aliased):
         if isinstance(error, NotFound):
             try:
                 await self._restore()
-            except Unavailable:  # Fetching would not notice that only the schedules are still missing.
+            except Unavailable:
+                # Try the restore again later. Fetching would not notice that only the schedules are still missing.
                 self._on_fetched(error)
                 return
             except TrimaranError as rejection:
@@ -263,7 +264,8 @@ class Worker(Aliased):
 
     async def _process(self, message: AsyncMessage[str], is_suspect: bool) -> None:
         """Run a message's task in the slot that the caller has reserved, and then call the failure hooks."""
-        message.pending_acks = set()  # Ack in the background. Closing the client waits for it.
+        # Let the ack run in the background. Closing the client waits for it.
+        message.pending_acks = set()
         try:
             if message.attempt == 1 or is_suspect:
                 execution = await self._execute(message, is_suspect=is_suspect)
@@ -273,7 +275,8 @@ class Worker(Aliased):
             self._busy -= 1
             self._runner.waiting.discard(message)
             self._extra_slots.discard(message)
-            if not (message.is_held and self._runner.is_interrupting):  # Otherwise closing the client releases it.
+            # A message that is still held at an interruption stays listed, so that closing the client releases it.
+            if not (message.is_held and self._runner.is_interrupting):
                 self._prefetcher.unsettled.pop(message.receipt, None)
             self._finished_s.append(time.monotonic())
             self._dispatch()

@@ -50,7 +50,8 @@ class InMemoryTasks:
             for alias in tasks.task_backends:
                 try:
                     backend = tasks.task_backends[alias]
-                except ImproperlyConfigured:  # Django raises it again if the test uses this backend.
+                except ImproperlyConfigured:
+                    # Django raises the error again if the test uses this backend.
                     continue
                 if isinstance(backend, TrimaranBackend):
                     self._connect(backend.app)
@@ -88,7 +89,8 @@ class InMemoryTasks:
         results = []
         for result in self._enqueued:
             if task is None or result.task.func is task.func:
-                with suppress(exceptions.TaskResultDoesNotExist):  # Its row in the outbox was rolled back.
+                # The task's row in the outbox may have been rolled back.
+                with suppress(exceptions.TaskResultDoesNotExist):
                     result.refresh()
                     results.append(result)
         return results
@@ -103,7 +105,8 @@ class InMemoryTasks:
             if app in self._clients:
                 return
             app.import_tasks()
-            if app not in self._clients:  # The imports may have created a backend.
+            # Check again: the imports may have created a backend, which connects the app.
+            if app not in self._clients:
                 self._clients[app] = self._stack.enter_context(InMemoryCluster(app, worker=False))
                 self._stack.callback(setattr, app, "in_test_thread", app.in_test_thread)
                 app.in_test_thread = self._in_test_thread

@@ -68,7 +68,7 @@ class JobLog:
     async def _job(self, client: AsyncClient, queue: str, message: dict[str, Any]) -> EnqueuedJob | None:
         try:
             body = read_body(message["body"])
-        except msgspec.DecodeError:  # It is not a task call.
+        except msgspec.DecodeError:  # The message is not a task call.
             return None
         if body.task == CONTROL_TASK:
             return None

@@ -61,7 +61,7 @@ class _Shard(ShardClient):
     def __init__(self) -> None:
         super().__init__(NAME, "")
         self._clock_offset_s = 0.0
-        # The replica must not see a test fake the date: its calendar would follow that.
+        # Read the date only once. If a test fakes the date later, the replica's calendar must not follow.
         epoch_s = time.time() - self._now_s()
         self._audit = AuditLog(None)
         self._key_usage = KeyUsage(None)

@@ -29,7 +29,8 @@ def check_policy(policy: str, scope: str) -> str:
     try:
         compile_filter(policy, "body" if scope == "body" else "attributes")
     except FilterError as error:
-        if error.code == "nested":  # SNS reports any other error first
+        # SNS reports nesting only if the policy has no other error, so check it again in the scope that allows nesting.
+        if error.code == "nested":
             return check_policy(policy, "body") or NESTED
         message = _operand_message(policy, error)
         return f"{message}\n at {error}" if message else _describe(error)
@@ -62,7 +63,8 @@ def _operand_message(policy: str, error: FilterError) -> str:
 
 def _cidr_message(operand: Any) -> str:
     if type(operand) is not str:
-        return "prefix match pattern must be a string"  # SNS names the wrong operator
+        # SNS says "prefix" here although the operator is "cidr", and this message copies that mistake.
+        return "prefix match pattern must be a string"
     if operand.count("/") != 1:
         return "Malformed CIDR, one '/' required"
     address, mask = operand.split("/")

@@ -128,7 +128,8 @@ def _identities(
             yield message_id, None
         elif original is None:
             yield message_id, numbering.topic_sequence(outcome.message_id + position, outcome.at_ms)
-        else:  # an original from the native API has no external id
+        else:
+            # The original of a duplicate has no external id if it was published through the native API.
             yield original.external_id or message_id, numbering.topic_sequence(original.message_id, original.at_ms)
 
 

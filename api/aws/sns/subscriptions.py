@@ -207,7 +207,7 @@ async def _listed(call: Call, found: list[SubscriptionInfo], location: Location)
         protocol = "sqs"
         endpoint = location.queue_arn(each.queue)
         if is_subscription_queue(each.queue):
-            if (target := targets.get(each.queue)) is None:  # it has just been deleted
+            if (target := targets.get(each.queue)) is None:  # the subscription has just been deleted
                 continue
             endpoint = http_subscriptions.visible_url(call, target)
             arn = "PendingConfirmation" if target.is_pending else arn

@@ -37,7 +37,7 @@ _EDIT_ATTEMPTS = 20
 async def create_topic(call: Call, request: shapes.CreateTopic) -> shapes.TopicArn:
     """Create a topic, or return the existing one if it has at least the given attributes and tags."""
     labels = check_topic(request)
-    labels.pop("FifoTopic", None)  # implied by the name
+    labels.pop("FifoTopic", None)  # the topic's name already says whether it is FIFO
     outcome = await do(
         call, PutTopic(request.name, is_fifo(request.name), labels | _labels(request.tags or []), when="new")
     )
@@ -118,7 +118,8 @@ async def _edit_policy(call: Call, arn: str, edit: Callable[[str, str], str]) ->
         outcome = (await call.submit(PutTopic(name, topic.fifo, labels, "there", expected_labels=expected))).outcome
         if not isinstance(outcome, Refused):
             return
-        if outcome.code == refusals.UPGRADE_NOT_FINISHED:  # level 7 has only the unconditional change
+        # Level 7 does not support `expected_labels`, so store the policy unconditionally.
+        if outcome.code == refusals.UPGRADE_NOT_FINISHED:
             await _put_labels(call, name, labels)
             return
         if outcome.code != refusals.SETTINGS_CHANGED:

@@ -287,7 +287,7 @@ def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, s
     for name, text in checked.items():
         match name:
             case "FifoQueue":
-                pass  # implied by the name
+                pass  # the queue's name already says whether it is FIFO
             case "ContentBasedDeduplication":
                 changes["dedup_by"] = "content" if text == "true" else "required_id"
             case "DeduplicationScope":
@@ -406,5 +406,5 @@ def first_difference(given: Mapping[str, str], info: QueueInfo) -> str | None:
     """Return the name of the first given attribute that differs from the queue's, or None."""
     current = {"RedriveAllowPolicy": "", "RedrivePolicy": "", **_STORED_ONLY, **attributes_of(info)}
     if info.settings.dead_letters_from is None and given.get("RedriveAllowPolicy") in ("", _ALLOW_ALL):
-        current["RedriveAllowPolicy"] = given["RedriveAllowPolicy"]  # both mean the same
+        current["RedriveAllowPolicy"] = given["RedriveAllowPolicy"]  # no policy is the same as allowing all queues
     return next((name for name, text in given.items() if current.get(name) != text), None)

@@ -65,7 +65,7 @@ async def create_queue(call: Call, request: shapes.CreateQueue) -> shapes.QueueU
         except AwsError as error:
             if error.shape != "QueueNameExists":
                 raise
-            found = await _find(call, name)  # a concurrent request created it first
+            found = await _find(call, name)  # a concurrent request created the queue first
     differs = None if found is None else first_difference(checked, found)
     if differs is not None:
         detail = f"A queue already exists with the same name and a different value for attribute {differs}"

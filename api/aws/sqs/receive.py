@@ -108,7 +108,8 @@ async def _to_sqs_messages(
             system = shared
             if shared and is_fifo(queue):
                 system = shared | {"SequenceNumber": ids.queue_sequence(message_id, delivery.sent_ms)}
-                if "MessageDeduplicationId" not in shared:  # content-based deduplication
+                # A FIFO message that was sent without a deduplication id was deduplicated by its content.
+                if "MessageDeduplicationId" not in shared:
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
             sqs_id = ids.of_delivery(queue, delivery, position)
             messages.append(to_sqs_message(part, sqs_id, receipt(message_id, outcome.token), system, selection))

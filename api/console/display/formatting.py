@@ -24,7 +24,7 @@ _FRAME = re.compile(r'([ |]*)  File ".*", line \d')
 
 def visible(value: object) -> object:
     """Escape invisible characters and bidirectional controls, so that they show up as escape sequences."""
-    # the exact type check exempts Markup, which the console generates itself
+    # The exact type check exempts `Markup`, a subclass of `str` that the console generates itself.
     if type(value) is not str or value.isprintable():
         return value
     return _NOT_PLAIN_ASCII.sub(lambda match: _escape(match[0]), value)

@@ -82,7 +82,7 @@ def replica_metrics(replica: ReplicaScrape) -> Iterator[Metric]:
     peers = {node_of(name): peer for name, peer in shard.peers.items() if shard_of(name) == replica.shard}
     for name, peer in () if replica.is_copy else sorted(peers.items()):
         connected.add_metric([name], peer.connected)
-        # A new leader assumes index 0 for a peer that it has never reached.
+        # A new leader assumes index 0 for a peer that it has never reached, so that peer's lag is unknown.
         if peer.held_index is not None and (peer.connected or peer.held_index) and shard.role == "leader":
             behind.add_metric([name], max(shard.last_index - peer.held_index, 0))
         if peer.copy_percent is not None and shard.role == "leader":

@@ -166,7 +166,7 @@ async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: List
         outcome = response.outcome
         if not isinstance(outcome, QueueList) or not outcome.queues:
             return not (isinstance(outcome, Refused) and outcome.code == MOVED)
-        # A shard that is behind this gateway's map still lists the queues that have left it.
+        # A shard that is behind this gateway's map still lists the queues that have moved to another shard. Skip those.
         replica.queues += [each for each in outcome.queues if routes.shard_of(each.queue) == replica.shard]
         after = outcome.queues[-1].queue
     del replica.queues[QUEUES_MAX:]

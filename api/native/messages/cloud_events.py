@@ -68,7 +68,8 @@ def is_event(request: web.Request) -> bool:
 
 async def read_events(request: web.Request) -> tuple[list[MessageIn | PackedMessageIn], str]:
     """Return the request's events as messages, and the template of their JSON paths. Raises `Problem`."""
-    if media_type(request) not in (EVENT, EVENTS):  # a structured event may have ce- headers as well
+    # The media type decides the mode, because a structured event may have ce- headers as well.
+    if media_type(request) not in (EVENT, EVENTS):
         return [await _binary(request)], "$"
     data = await read_bytes(request)
     form = media_type(request)

@@ -180,7 +180,8 @@ async def _new_properties(
     except Problem as problem:
         if problem.status != 404 or "Idempotency-Key" not in request.headers:
             raise
-        # This may be a retry of a change that succeeded before the message was removed. The rules remember its outcome.
+        # The request may be the retry of a change that succeeded before the message was removed. Submit it anyway,
+        # because the rules remember its outcome.
         return None
     (stored,) = messages_in(block, 1)
     return encode_attributes(decode_properties(stored.properties), params, "$")

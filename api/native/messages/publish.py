@@ -237,7 +237,7 @@ _PUBLISHED = {201: PublishedOut, 200: DryRunOut}
 _DRY_RUN = in_query("dry_run", {"enum": ["false", "true"], "default": "false"})
 _PARAMETERS = [_DRY_RUN, KEY, TRACEPARENT]
 ROUTES = (
-    # This right is enough for a dry run. A real publish is checked for more when it is submitted.
+    # `Right.LOOK` is enough for a dry run. The rights of a real publish are checked when it is submitted.
     Route("POST", _MESSAGES, publish_messages, Right.LOOK, PublishIn, _PUBLISHED, _PARAMETERS),
     Route("GET", f"{_MESSAGES}/{{message_id}}", get_routes, Right.LOOK, None, {200: RoutedOut}, [CONSISTENCY]),
 )

@@ -61,7 +61,8 @@ class _Send(_Shortcut):
 
     def __init__(self, request: web.Request) -> None:
         super().__init__(request)
-        if request[GRANT].throttle is None:  # a rate quota counts each request
+        # Sends are not batched under a rate quota, which must count each request.
+        if request[GRANT].throttle is None:
             self.batching = _SendBatching(self._submitter, self._queue, self._form)
 
     def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:

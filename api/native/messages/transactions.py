@@ -275,6 +275,6 @@ def _receipts(steps: Sequence[AcksIn | NacksIn | ExtendsIn]) -> int:
 
 _KEYS = [KEY, TRACEPARENT]
 ROUTES = (
-    # This is only the minimum right. Each step is checked for its own when it is submitted.
+    # `Right.LOOK` is only the minimum. The right that each step needs is checked when the transaction is submitted.
     Route("POST", "/v1/transactions", commit_transaction, Right.LOOK, TransactionIn, {200: CommittedOut}, _KEYS),
 )

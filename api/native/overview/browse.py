@@ -90,7 +90,8 @@ async def browse_messages(request: web.Request) -> web.Response:
     headers = dict[str, str]()
     for _ in range(QUERIES_MAX):
         (page, _), headers = await query(request, wanted)
-        request[GRANT] = request[GRANT]._replace(throttle=None)  # a rate quota counts the request once
+        # The request has now been counted towards its rate quota. Its further queries must not count again.
+        request[GRANT] = request[GRANT]._replace(throttle=None)
         found += page.messages
         has_all = not (after_ms or after_id) and len(found) == page.total
         resume = None if has_all else page.resume

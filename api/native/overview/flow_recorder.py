@@ -59,7 +59,9 @@ class FlowRecorder:
         before, self._totals = self._totals, None
         shard, *data_shards = self._client.status().shards
         if shard.trouble or shard.shortage:
-            return  # catching up would look like a burst of messages, and scarce disk space belongs to the queues
+            # Skip the sample: a replica that is catching up would show a burst of messages, and a full disk needs its
+            # space for the queues.
+            return
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
         queues = Queues()
@@ -67,7 +69,8 @@ class FlowRecorder:
         skipped_ids = await self._skipped_ids()
         async for series, queue in self._queues(queues):
             totals[series] = came, went = _totals(queue, skipped_ids)
-            # An old queue that the previous sample lacks was in a shard that could not be read.
+            # An old queue that the previous sample lacks was in a shard that could not be read. Its totals must not
+            # count as new traffic.
             has_returned = data_shards and queue.created_ms < 1000 * (self._last_wall_s - STEP_S)
             came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (0, 0))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0

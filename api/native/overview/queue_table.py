@@ -135,7 +135,8 @@ class Cached(Generic[_T]):
                 self._reading.add_done_callback(self._done)
             if self._took_s < SLOW_S or age_s > REUSE_FACTOR * self._took_s + OVERDUE_S:
                 await asyncio.shield(self._reading)
-                await time_slice.wait_for_next()  # all waiters wake together, and each may then iterate over all queues
+                # All waiters wake together, and each may then iterate over all queues, so spread them over time slices.
+                await time_slice.wait_for_next()
         return self._value
 
     @property
@@ -192,7 +193,8 @@ class QueueTables(dict[tuple[str, ...], Cached[Queues]]):
         table = self.get(patterns)
         if table is None:
             if len(self) >= TABLES_MAX:
-                del self[next(each for each in self if each)]  # the oldest, except the expensive table of all queues
+                # Evict the oldest table, but never that of all queues, which is the most expensive to read.
+                del self[next(each for each in self if each)]
             table = self[patterns] = Cached(Queues())
         return await table.get(partial(_read_all, request, list(patterns)))
 

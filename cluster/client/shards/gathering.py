@@ -110,7 +110,7 @@ class Gathering(NamedTuple):
         async def page_and_end(shard: int) -> tuple[list[Any], str | None]:
             items = await page(shard, query)
             last = name_of(items[-1]) if items else ""
-            # A page below the limit may have been cut by its size.
+            # A page with fewer items than the limit may have been cut at its byte limit, so ask for one more item.
             has_more = items and (len(items) >= query.limit or await page(shard, replace(query, after=last, limit=1)))
             return items, last if has_more else None
 

@@ -59,7 +59,8 @@ class QuotaCopier:
             return
         await self._round(shards, defined)
         if any(self._reported[shard].quotas != defined.quotas for shard in shards if shard in self._reported):
-            await self._round(shards, defined)  # a shard counts a quota's usage only once it has that quota
+            # A second round is needed, because a shard counts a quota's usage only once it has that quota.
+            await self._round(shards, defined)
 
     async def _round(self, shards: Sequence[int], defined: AccessKeyList) -> None:
         found = await all_of(self._ask(shard, ListQuotas()) for shard in shards)

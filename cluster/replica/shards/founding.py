@@ -85,7 +85,8 @@ def _end_copying(store: Store) -> None:
 def _found(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
     shard = shard_of(name)
     founding = shard_map.shards[shard].founding
-    # Another store under this name may already have voted in the new shard, and this one would not remember that.
+    # Only the store that the founding names may found the shard. An earlier store of this replica may already have
+    # voted in the new shard, and its replacement would not remember that vote.
     if founding is None or founding.stores.get(name) != stored_data_id(store):
         return False
     if store.last_index != founding.index or store.has_lost_data:

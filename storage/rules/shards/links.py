@@ -62,7 +62,9 @@ def _exists(work: Work, name: str) -> bool:
 
 def _record_conflict(work: Work, names: Sequence[str]) -> None:
     """Prevent the fence of a split that would separate `names`. Clients take precedence over the split."""
-    placement = read_placement(work.state)  # not the entry's copy: a refused transaction undoes its conflict
+    # Read the stored placement instead of the one cached for this entry, because a refused transaction undoes the
+    # conflict that it has recorded.
+    placement = read_placement(work.state)
     split = placement.split
     if split is None or split.conflict or split.fence_index:
         return

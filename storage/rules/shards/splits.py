@@ -82,7 +82,8 @@ def _fence(work: UnitOfWork, placement: Placement, change: int) -> Placement:
     split = placement.split
     if split is None or split.change != change or split.conflict or split.fence_index:
         return placement
-    if split.is_assignment:  # nothing is copied, so an existing resource would be lost
+    # An assignment copies nothing, so a queue, topic or schedule that already has a matching name would be lost.
+    if split.is_assignment:
         names = (key[1:].decode() for prefix in _NAMED for key, _ in work.state.scan(prefix))
         if in_use := tuple(islice(filter(listed(work.state, split.patterns), names), 1)):
             return replace(placement, split=replace(split, conflict=in_use))
@@ -95,10 +96,12 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
     if operation.shard != placement.shard:  # this is the new shard, with a copy of its parent's state
         work.state.delete(keys.SHARD_MAP_KEY)
         remove_all_keys(work)
-        if work.level >= SEALED_SIGNING_LEVEL:  # a rotation reaches only shard 0
+        # A rotation of the signing keys reaches only shard 0, so the new shard must not keep a copy of them.
+        if work.level >= SEALED_SIGNING_LEVEL:
             work.state.delete(keys.SIGNING_KEY)
             work.state.delete(keys.SEALED_SIGNING_KEYS)
-        work.shard.given_up = 0  # the parent keeps counting those
+        # The earlier dead letters stay in the parent's count.
+        work.shard.given_up = 0
     cleanup = placement.cleanup if operation.steps == placement.steps else b""
     return Placement(operation.shard, operation.steps, operation.change, None, cleanup)
 

@@ -42,7 +42,8 @@ def _remove_message(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> Non
     if step.queue_number:
         queue = work.queue_by_number(step.queue_number)
         step.queue_number = 0
-        workflow.put(step)  # first, so that the removal does not open the workflow again
+        # Store the step first, so that removing its message does not open the workflow again.
+        workflow.put(step)
         if queue is not None:
             cancel_message(work, CancelMessage(queue.name, step.message_id))
 

@@ -46,7 +46,8 @@ def unblock(work: UnitOfWork, name: str, steps_max: int) -> int:
         if steps >= steps_max:
             work.set_timer(work.now_ms, keys.TIMER_BLOCKED_STEPS, name.encode())
             break
-        if not _unblock_step(work, found[0]):  # The time is rounded, so that a queue's timers merge.
+        if not _unblock_step(work, found[0]):
+            # Try again later. The time is rounded up, so that the timers of one queue merge.
             due_ms = (work.now_ms // WORKFLOW_BLOCKED_CHECK_MS + 1) * WORKFLOW_BLOCKED_CHECK_MS
             work.set_timer(due_ms, keys.TIMER_BLOCKED_STEPS, name.encode())
             break
@@ -67,7 +68,7 @@ def _unblock_step(work: UnitOfWork, key: bytes) -> bool:
         with OpenWorkflow(work, record) as workflow:
             workflow.fail_step(step, "failed", "its queue was deleted, and that name now belongs to another shard")
         return True
-    # An empty queue takes any step, so that no limit can block the others behind it forever.
+    # An empty queue accepts any step, so that a step above a limit cannot block the steps behind it forever.
     size = message.blocks[0].size
     if queue is None or (queue.messages and (_exceeds_quota(work, queue, size) or fit_or_evict(work, queue, 1, size))):
         return False

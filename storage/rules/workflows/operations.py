@@ -94,7 +94,8 @@ def _succeed(
     work: UnitOfWork, workflow: OpenWorkflow, step: Node, operation: CompleteStep, result: ParsedBlock | None
 ) -> Refused | None:
     queue_number, step.queue_number = step.queue_number, 0
-    workflow.put(step)  # first, so that the ack does not end the step
+    # Store the step without its queue first, so that the ack of its message does not end the step.
+    workflow.put(step)
     if (refused := _ack(work, operation)) is not None:
         step.queue_number = queue_number
         workflow.put(step)

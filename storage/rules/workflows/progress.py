@@ -72,7 +72,8 @@ def _report(work: UnitOfWork, workflow: OpenWorkflow, node: Node) -> None:
     """Pass the end of a node on to its parent. A chain ends at its first failure, and a group with its last member."""
     workflow.unschedule(node)
     if node.parent == NO_NODE:
-        workflow.decide("succeeded")  # a failure that reaches the root has decided already
+        # If a failure has reached the root, the outcome is decided already, and this call does not change it.
+        workflow.decide("succeeded")
         cleanup.begin_sweep(workflow, Phase.CLOSING)
         return
     parent = workflow.node(node.parent)

@@ -29,7 +29,8 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
     record = find_workflow(work.state, operation.workflow)
     if (decided := _check_position(record, operation)) is not None:
         if record is not None and record.phase is Phase.UPLOADING and not isinstance(decided, Refused):
-            with OpenWorkflow(work, record):  # a client gives up by repeating a part with a short timeout
+            # A client abandons an upload by repeating a part with a short timeout.
+            with OpenWorkflow(work, record):
                 record.expires_ms = min(record.expires_ms, work.now_ms + operation.timeout_ms)
         return decided
     count = len(operation.steps)

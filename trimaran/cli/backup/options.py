@@ -96,7 +96,8 @@ def find_catalogs(location: str, key: Path | None, plain: bool, cluster: str | N
 
 def choose_point(catalogs: dict[Catalog, list[int]], at: str | None) -> tuple[Catalog, Point]:
     """Return the point for --at. Raises `CommandError` or `BackupError`."""
-    if len(catalogs) > 1:  # the newest point may be of an empty cluster that was started after the disaster
+    # Never choose between clusters: the newest point may be of an empty cluster that was started after the disaster.
+    if len(catalogs) > 1:
         names = ", ".join(catalog.cluster for catalog in catalogs)
         raise UsageError(
             f"the destination has backups of several clusters ({names}): compare them with trimaran backup list, and "

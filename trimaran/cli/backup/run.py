@@ -116,7 +116,8 @@ def _connect(config: Config) -> BackupConnection:
     """Prepare the connections of the node that owns the data directory. Raises `CommandError`."""
     try:
         node = identity.read(config.data).node
-        if not config.raft and (config.data / TLS_FOLDER).exists():  # the node got its Raft port from a flag
+        # The node has certificates, so it was given its Raft port by a flag that this command does not see.
+        if not config.raft and (config.data / TLS_FOLDER).exists():
             config = msgspec.structs.replace(config, raft="unknown")
         files = tls_files(config, is_unsealed(config))
         return BackupConnection(node, f"unix:{socket_path(config)}", None if files is None else Tls(files, node))
@@ -131,7 +132,8 @@ async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
     result = Future[bool]()
 
     def in_thread() -> None:
-        os.nice(NICENESS)  # on Linux, only this thread and those that it starts
+        # On Linux, this affects only the current thread and the threads that it starts.
+        os.nice(NICENESS)
         try:
             work(connection.feed())
             result.set_result(True)

@@ -89,7 +89,8 @@ def load(
     except BenchError as error:
         raise CommandError(str(error)) from error
     finally:
-        client.close()  # a node may have closed it while it was idle
+        # A node may have closed the connection while it was idle, so use a new one.
+        client.close()
         client.request("DELETE", path_of("queue", queue))
     if json:
         print_json(msgspec.to_builtins({"plan": plan, "results": results, "check": verdict}))

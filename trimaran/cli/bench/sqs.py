@@ -99,7 +99,7 @@ def _run(
         made = Sqs("sqs", urls, await _create(urls[0], queue))
         apis: dict[str, tuple[Api, int]] = {"native": (Native(urls, queue), messages), "sqs": (made, messages)}
         if moto_url is not None:
-            # moto's threads sometimes lease a message twice
+            # moto's threads sometimes lease a message twice, so its counts are not exact.
             moto = Sqs("moto", [moto_url], await _create(moto_url, queue), exact=False)
             apis["moto"] = (moto, max(BATCH, messages // MOTO_DIVISOR))
         progress = (lambda _: None) if quiet else print_stderr

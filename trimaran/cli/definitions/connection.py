@@ -58,7 +58,8 @@ class Progress:
         futures = []
         try:
             for item in items:
-                futures.append(pool.submit(function, item))  # kept if this loop is interrupted
+                # Append one at a time, so that the submitted futures are known even if this loop is interrupted.
+                futures.append(pool.submit(function, item))
             for count, future in enumerate(as_completed(futures), self.done + 1):
                 future.result()
                 if time.monotonic() - self._reported_s >= PROGRESS_INTERVAL_S:

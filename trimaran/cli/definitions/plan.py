@@ -27,7 +27,8 @@ class Plan:
 
     def __init__(self, client: Client, file: DefinitionsFile, *, prune: bool) -> None:
         """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`."""
-        if prune and not file.resources and file.scope == ["*"]:  # as a failed export leaves it
+        # A failed export leaves such an empty file.
+        if prune and not file.resources and file.scope == ["*"]:
             raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
         self._client = client
         self.file = file
@@ -90,7 +91,8 @@ class Plan:
         changed = {name: new[name] for name in names}
         if changed.keys() & {"attempts_max", "tags"}:
             changed |= _attempts_and_tags(AttemptLimits.of(settings), new)
-        # The loss also depends on settings that stay, so all must be as they were read.
+        # The predicted loss also depends on the settings that do not change, so the request requires all settings to be
+        # as they were read.
         request = Request("PATCH", changed | {"instead_of": settings})
         dead_letter_queue = self.final.get(Resource("queue", new["dead_letter_queue"] or ""))
         loss = loss_by_update(self._client, queue, changed, dead_letter_queue)

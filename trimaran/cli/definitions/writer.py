@@ -34,7 +34,8 @@ def assignment(name: str, value: Any) -> str:
     """Return the line that sets a field of a definition."""
     if name in NESTED_DEFAULTS:
         return f"{name} = {_table([assignment(*each) for each in value.items()])}"
-    if name == "filter":  # TOML has no null
+    # A filter is written as JSON text, because it may contain null, which TOML lacks.
+    if name == "filter":
         value = json.dumps(value, ensure_ascii=False, default=float)
     elif name.endswith("_ms") and value:
         value = next(f"{value // length}{unit}" for unit, length in _UNITS_MS.items() if value % length == 0)

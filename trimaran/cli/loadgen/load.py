@@ -162,7 +162,8 @@ class Bench:
         self._settlement: Callable[[bytes], _Settlement] = codec(_Settlement).decode
         total = 2 * plan.messages  # publish and stream together
         self._accepted = bytearray(total)
-        self._maybe_duplicated = bytearray(total)  # may be stored twice, because the response to its send was lost
+        # Marks the messages that may be stored twice, because the response to their send was lost.
+        self._maybe_duplicated = bytearray(total)
         self._received = bytearray(total)
         self._acked = bytearray(total)
         self._began_s = array("d", bytes(8 * total))

@@ -42,7 +42,8 @@ def unreachable(process_group: int) -> Iterator[None]:
     with ExitStack() as stack:
         for pid in _members(process_group):
             for path in Path(f"/proc/{pid}/fd").iterdir():
-                with suppress(FileNotFoundError):  # closed just before the process froze
+                # The descriptor may have been closed just before the process froze.
+                with suppress(FileNotFoundError):
                     if path.is_socket():
                         copy = stack.enter_context(_copy_socket(pid, int(path.name)))
                         if copy.proto == socket.IPPROTO_TCP:

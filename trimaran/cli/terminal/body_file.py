@@ -57,7 +57,8 @@ class BodyFile:
         except ValueError as error:
             remedy = "Save it as UTF-8, or add --encoding cp1252 (or another), or --encoding binary"
             raise UsageError(f"{self.name}: {error}. Nothing was sent. {remedy}") from None
-        if encoding and b"\0" not in self._data and not self._data.endswith(data):  # a code page was applied
+        # The file was converted from a code page. Warn if that looks like a mistake.
+        if encoding and b"\0" not in self._data and not self._data.endswith(data):
             lines = enumerate(io.BytesIO(self._data), 1)
             if number := next((number for number, line in lines if not line.isascii() and is_utf8(line)), 0):
                 print_stderr(f"warning: line {number} of {self.name} looks like UTF-8, but is read as {encoding}")

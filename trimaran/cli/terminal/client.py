@@ -73,7 +73,7 @@ class Client:
 
     def __init__(self, urls: str, *, retry_timeout_s: float = 0) -> None:
         """`urls`: one or more, comma-separated. Raises `UsageError`."""
-        # imported late, since aiohttp is slow to load and --help does not need it
+        # Imported here, because aiohttp is slow to load and --help does not need it.
         from trimaran.client.nodes import Nodes
         from trimaran.client.transport.attempts import JSON
 

@@ -22,7 +22,7 @@ LEGACY_FLAGS: dict[tuple[str, ...], dict[str, str | None]] = {
     ("extend",): {"--lease-ms": "--lease={}ms"},
     ("message", "change"): {"--delay-ms": "--delay={}ms", "--ttl-ms": "--ttl={}ms"},
     ("schedules", "put"): {"--every-ms": "--every={}ms"},
-    # These become --set, because they also changed a queue that exists.
+    # These flags become --set, because they also changed the settings of an existing queue.
     ("queues", "create"): {
         "--lease-ms": "--set=lease_ms={}",
         "--retention-ms": "--set=retention_ms={}",

@@ -116,13 +116,13 @@ def _footer(view: View) -> Text:
 @contextmanager
 def _single_keys() -> Iterator[int]:
     """Put the terminal in cbreak mode and yield its file descriptor, then restore it."""
-    import termios  # not on Windows
+    import termios  # these modules do not exist on Windows
     import tty
 
     keys = sys.stdin.fileno()
     before = termios.tcgetattr(keys)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    # Ctrl-Z would leave the shell on the alternate screen, without a cursor
+    # Ignore Ctrl-Z, which would leave the shell on the alternate screen, without a cursor.
     signal.signal(signal.SIGTSTP, signal.SIG_IGN)
     try:
         tty.setcbreak(keys)

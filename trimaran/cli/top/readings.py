@@ -96,7 +96,7 @@ class Readings:
         self.rows = rows
         self._counters = counters
         self._rows_s = self._monotonic()
-        # exclude the slowest page, which may have waited for a hung node
+        # Exclude the slowest page, which may have waited for a hung node.
         self._due_s = began_s + PAUSE_FACTOR * (sum(pages_s) - max(pages_s))
 
     def _request(self, path: str, returns: type[_R]) -> _R:
@@ -127,7 +127,7 @@ def _row(queue: QueueOut, then: _Counters, now: _Counters) -> Row:
     row = Row(queue["queue"], queue["ready"], queue["leased"], queue["delayed"], queue["dead"], oldest_s)
     seconds = now.at_s - then.at_s
     shrunk = then.backlog - now.backlog
-    # counters can go back when a lagging node responds
+    # Counters can decrease when a lagging node responds.
     if not seconds or now.sent < then.sent or now.acked < then.acked:
         return row
     drain_s = now.backlog * seconds / shrunk if shrunk > 0 else inf

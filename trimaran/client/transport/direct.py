@@ -83,7 +83,8 @@ class DirectConnection:
             connection.settimeout(request.timeout_s)
             try:
                 whole = memoryview(f"{head}Content-Length: {len(data)}\r\n\r\n".encode() + data)
-                for start in range(0, len(whole), PIECE_BYTES):  # The timeout applies to each call.
+                # Send in pieces, because the socket's timeout applies to each call.
+                for start in range(0, len(whole), PIECE_BYTES):
                     connection.sendall(whole[start : start + PIECE_BYTES])
                 is_sent = True
             except (ConnectionError, ssl.SSLEOFError):  # A node rejects an oversized request before it has read it.

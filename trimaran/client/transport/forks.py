@@ -29,7 +29,8 @@ def _drop_copies() -> None:
     while _SOCKETS:
         descriptor, status = _SOCKETS.popitem()[1]
         with suppress(OSError):
-            if os.path.samestat(os.fstat(descriptor), status):  # Otherwise it was closed, and the number reused.
+            # If the descriptor refers to another file, the socket was closed, and its number was reused.
+            if os.path.samestat(os.fstat(descriptor), status):
                 with open(os.devnull, "rb") as placeholder:
                     os.dup2(placeholder.fileno(), descriptor, inheritable=False)
 

@@ -83,7 +83,8 @@ class Stream:
         self._is_used = True
         self._has_ended = False
         self.task = asyncio.create_task(self._run(http))
-        self.task.add_done_callback(lambda _: self._end())  # It may be cancelled before it starts.
+        # A callback is needed, because the task may be cancelled before it starts.
+        self.task.add_done_callback(lambda _: self._end())
 
     async def request(self, kind: str, *arguments: Any, timeout_s: float = RESPONSE_TIMEOUT_S) -> Any:
         """Send a frame and return its response. Raises `APIError`, `RetryableError` and `StreamBrokenError`.

@@ -38,7 +38,8 @@ class DjangoDatabase:
                 self.close()
                 raise database_error(error, HOW_TO_CREATE) from error
             finally:
-                self._connection.queries_log.clear()  # With DEBUG, it keeps thousands of statements.
+                # With DEBUG, Django keeps thousands of statements in this list.
+                self._connection.queries_log.clear()
 
     def close(self) -> None:
         """See `Database.close`."""

@@ -48,7 +48,8 @@ def _create_engine(given: str | URL) -> Engine:
     """Connect with a blocking driver, whichever one the application's URL names."""
     try:
         url = make_url(given.strip() if isinstance(given, str) else given)
-    except (ArgumentError, ValueError):  # The error could quote the password.
+    except (ArgumentError, ValueError):
+        # The original error is hidden, because it could quote the password.
         raise ValueError("the database URL is not valid: write postgresql://USER@HOST/NAME or sqlite:///FILE") from None
     backend = url.get_backend_name()
     if check_dialect("postgresql" if backend == "postgres" else backend) == "sqlite":

@@ -23,7 +23,8 @@ def clear_frames(error: BaseException) -> None:
         if isinstance(each, BaseExceptionGroup):
             pending += each.exceptions
         for frame, _ in walk_tb(each.__traceback__):
-            # Before Python 3.13, clearing a suspended frame closes its coroutine. Only finished frames are tracked.
+            # Before Python 3.13, clearing a suspended frame closes its coroutine. So clear only finished frames, which
+            # are the ones that the garbage collector tracks.
             if gc.is_tracked(frame):
                 with suppress(RuntimeError):
                     frame.clear()

@@ -40,7 +40,8 @@ def find_app(target: str) -> App:
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
-        exists = bool(module_name) and find_spec(module_name) is not None  # This imports the parent packages.
+        # `find_spec` imports the parent packages, which may raise.
+        exists = bool(module_name) and find_spec(module_name) is not None
     except ModuleNotFoundError as error:
         if not f"{module_name}.".startswith(f"{error.name}."):
             raise ValueError(f"cannot import {module_name}: {error}") from error

@@ -40,7 +40,8 @@ class Child:
         self._connection, theirs = context.Pipe()
         _CONNECTIONS.add(self._connection)
         self._process = context.Process(target=_run_child, args=(theirs, main, arguments))
-        with theirs, _signals_blocked():  # The child inherits the mask, and unblocks them when it has its handlers.
+        # The child inherits the signal mask, and unblocks the signals once it has installed its handlers.
+        with theirs, _signals_blocked():
             self._process.start()
         self.pid = self._process.pid or 0
         self.events: asyncio.Queue[Event] = asyncio.Queue()
@@ -64,7 +65,8 @@ class Child:
                     if is_readable:
                         loop.call_soon_threadsafe(self.events.put_nowait, self._connection.recv())
             self._process.join()
-            while (code := self._process.exitcode) is None:  # Another thread has reaped it, and will store the code.
+            # Another thread has reaped the process, and is about to store its exit code.
+            while (code := self._process.exitcode) is None:
                 time.sleep(EXIT_POLL_S)
             self.has_exited = True
             loop.call_soon_threadsafe(self._connection.close)
@@ -171,7 +173,8 @@ def _signals_blocked() -> Iterator[None]:
     if sys.platform == "win32":
         yield
         return
-    import_module("multiprocessing.resource_tracker").ensure_running()  # Starting it unblocks these signals.
+    # Start the resource tracker first, because starting it unblocks these signals.
+    import_module("multiprocessing.resource_tracker").ensure_running()
     previous = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
     try:
         yield

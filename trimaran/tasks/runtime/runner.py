@@ -91,7 +91,8 @@ class LocalRunner:
             async with timeout:
                 return await work
         except TimeoutError as error:
-            if not timeout.expired():  # The task's own error.
+            # The task raised this `TimeoutError` itself.
+            if not timeout.expired():
                 raise
             raise TimeoutError(f"the task exceeded its timeout of {call.task.timeout_s:g} s") from error
 

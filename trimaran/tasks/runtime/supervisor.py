@@ -196,7 +196,8 @@ class Supervisor:
                             await previous.close()
                 case ("ready", queues):
                     process.is_ready = self._has_been_ready = True
-                    if self._options.reload or process.journal not in self._presence:  # A reload replaces the client.
+                    # A reload replaces the client, so the presence must then be announced again.
+                    if self._options.reload or process.journal not in self._presence:
                         await self._stay_present(process.journal, queues)
                 case ("retiring", reason):
                     self._replace(process, reason)
@@ -325,7 +326,8 @@ class Supervisor:
         process.grace_end_s = min(process.grace_end_s, time.monotonic() + grace_s)
         if process.is_loaded:
             process.child.send("stop" if grace_s else "force_stop")
-        else:  # It is still importing the application, so it has fetched nothing.
+        else:
+            # The process is still importing the application, so it has fetched nothing.
             process.child.kill()
 
     def _report(self) -> monitoring.Report:

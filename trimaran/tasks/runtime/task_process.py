@@ -74,7 +74,8 @@ class TaskProcesses:
         result: Event | Exception | None = None
         message.logs_failure = False
         started_s = time.monotonic()
-        async with message:  # A lost lease cancels this block. At shutdown, it releases the message.
+        # A lost lease cancels this block. At shutdown, leaving the block releases the message.
+        async with message:
             child = None
             try:
                 child, is_ready = self._take()
@@ -125,14 +126,18 @@ class TaskProcesses:
                 async with asyncio.timeout(limit_s):
                     event = await child.events.get()
             except TimeoutError:
-                await asyncio.sleep(0.1)  # If this process was blocked, the response may be about to be read.
+                # Wait a moment: if this process was blocked,
+                # the child's response may have arrived without being read yet.
+                await asyncio.sleep(0.1)
                 if child.events.empty():
                     return TimeoutError(f"the task exceeded its timeout, and {PROCESS_ENDED}was killed")
                 continue
             match event:
                 case ("calling", limit_s):
                     leases.recheck(message)
-                case ("returned",):  # An extension that arrives after the child's nack would lease the message again.
+                case ("returned",):
+                    # Stop extending the lease:
+                    # an extension that arrives after the child's nack would lease the message again.
                     leases.untrack(message)
                     limit_s = None
                 case ("waiting",):
@@ -145,7 +150,8 @@ class TaskProcesses:
     def _put_back(self, child: Child, result: Event | Exception | None) -> None:
         if not isinstance(result, tuple):
             kill_group(child.pid)
-            child.kill()  # It may not have its own group yet.
+            # The child may not have its own process group yet.
+            child.kill()
         elif result[-1]:
             self._idle.append((child, time.monotonic()))
         else:
@@ -207,7 +213,8 @@ class _Runner(LocalRunner):
 def main(parent: Parent, options: WorkerOptions) -> None:
     """Run a task process."""
     if sys.platform != "win32":
-        os.setsid()  # For `kill_group`.
+        # Start a process group, so that `kill_group` also ends the task's own child processes.
+        os.setsid()
     logs.install_default_handler()
     app = find_app(options.target)
     logs.set_levels(options.log_level)

@@ -118,7 +118,8 @@ class _Runner(LocalRunner):
             if time.monotonic() < deadline_s or self.blocked_s - blocked_s < timeout_s / 10:
                 raise
             self.inconclusive.add(message)
-            message.queue.client.leases.untrack(message)  # This makes the execution leave the message unsettled.
+            # Without a tracked lease, the execution leaves the message unsettled.
+            message.queue.client.leases.untrack(message)
             raise RetryLater from None
         finally:
             self._journal.set_deadline(message, 0)
@@ -287,7 +288,8 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
         return
     logs.set_levels(options.log_level)
     ignore_signals()
-    from_environment = {"urls": "TRIMARAN_URL", "key": "TRIMARAN_KEY", "ca": "TRIMARAN_CA"}  # The import may set them.
+    # Importing the application may have set these variables, so the supervisor needs this process's values.
+    from_environment = {"urls": "TRIMARAN_URL", "key": "TRIMARAN_KEY", "ca": "TRIMARAN_CA"}
     parent.send("loaded", {name: app.connection[name] or os.getenv(each) for name, each in from_environment.items()})
     _tune_garbage_collector()
     run_loop(_work(parent, SupervisedWorker(app, options, parent, journal, turn, is_temporary, relay)))
@@ -325,7 +327,8 @@ async def _work(parent: Parent, worker: SupervisedWorker) -> None:
     heartbeats.add_done_callback(on_heartbeats_end)
     try:
         await worker.run()
-    except StartHookFailed as error:  # The cause may pass, so this must not stop the other processes as "failed" does.
+    except StartHookFailed as error:
+        # The cause may be temporary. Exit without sending "failed", which would stop the other processes too.
         log.error("%s", error)
         exit_now(1)
     except TrimaranError as error:

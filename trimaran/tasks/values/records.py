@@ -60,7 +60,7 @@ def classes_in(hints: Iterable[Any]) -> list[type]:
 
 
 def _field_hints(kind: type) -> list[Any]:
-    if is_model(kind) or issubclass(kind, Enum):  # These decode their own fields.
+    if is_model(kind) or issubclass(kind, Enum):  # Models and enums decode their own fields.
         return []
     try:
         return list(get_type_hints(kind).values())

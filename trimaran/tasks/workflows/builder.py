@@ -119,7 +119,8 @@ class _Encoder:
             del arguments[name]
         queue, call, options = await encode_call(self._app, bound, arguments)
         attributes = options.get("attributes", {})
-        if binary := [name for name, value in attributes.items() if isinstance(value, bytes)]:  # The plan is JSON.
+        # The plan is JSON, which has no type for bytes, so binary attributes need an explicit type.
+        if binary := [name for name, value in attributes.items() if isinstance(value, bytes)]:
             options["attribute_types"] = dict.fromkeys(binary, "Binary")
             attributes |= {name: b64encode(attributes[name]).decode() for name in binary}
         self._plan.queue = queue

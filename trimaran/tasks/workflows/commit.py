@@ -23,7 +23,8 @@ Completion = Callable[[str], Awaitable[object]]
 async def commit(message: AsyncMessage[str], completion: Completion, idempotency_key: str) -> None:
     """Make the request. Raises `LeaseLost` if the message now belongs to another worker, or to none."""
     client = message.queue.client
-    message._may_be_acked = True  # The lease is still extended, because a rate limit can delay the request beyond it.
+    # The lease is still extended during the request, because a rate limit can delay the request beyond the lease's end.
+    message._may_be_acked = True
     try:
         await completion(idempotency_key)
     except APIError as rejection:

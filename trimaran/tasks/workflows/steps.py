@@ -46,12 +46,14 @@ async def start_step(app: App, message: AsyncMessage[str], step: StepInfo) -> di
     except TEMPORARY as error:
         raise RetryLater(RETRY_S, str(error)) from error
     except APIError as rejection:
-        if rejection.error_type == "workflow-cancelled":  # The cluster would not remove a copy of the step.
+        # Ack the message: it may be a copy of the step, which the cluster would never remove.
+        if rejection.error_type == "workflow-cancelled":
             with suppress(TrimaranError):
                 await message.ack()
         if rejection.error_type in _GONE:
             message.mark_lost("the step was cancelled or removed before it started")
-            await asyncio.sleep(0)  # This raises the cancellation.
+            # `mark_lost` has cancelled this task, and the cancellation is raised here.
+            await asyncio.sleep(0)
         if rejection.error_type != "workflow-not-found":
             raise
         if step.inputs:

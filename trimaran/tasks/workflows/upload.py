@@ -44,7 +44,9 @@ async def _upload_parts(app: Producer, client: AsyncClient, plan: Plan) -> None:
             await within_timeout(app, _upload_part(app, client, plan, part))
         except APIError as rejection:
             _name_step(rejection, part)
-            if stored:  # The earlier parts would hold their quota for ten minutes.
+            # Abandon the upload with a short timeout.
+            # Otherwise the earlier parts would hold their quota for ten minutes.
+            if stored:
                 with suppress(TrimaranError):
                     await within_timeout(app, _upload_part(app, client, plan, stored | {"timeout_ms": 1}))
             raise

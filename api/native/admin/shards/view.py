@@ -43,7 +43,8 @@ async def _read_shard(router: ShardRouter, shard: int, sample_s: float) -> Shard
     client = router.client_of(shard)
     began_s = time.monotonic()
     first = last = await _names_if_available(router, shard)
-    # CPU use is measured between the two readings of the names, which cost much of a core with thousands of queues.
+    # CPU use is measured between the two readings of the names, and excludes them: with thousands of queues, they would
+    # take much of a core.
     cpu_began_s = time.monotonic()
     elapsed_s = 0.0
     between_s = 0.0

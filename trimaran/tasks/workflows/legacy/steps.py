@@ -68,7 +68,8 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
     key = messages.key_of(arrival.id, slot.join_number)
     if await _list(message, messages.done_key_of(arrival.id, slot.join_number), limit=1):
         return
-    if (await observe(queue.client, queue.name, key)).id != message.id:  # This saves reading all the results.
+    # Only the newest arrival may complete the group. Checking that first saves reading all the results.
+    if (await observe(queue.client, queue.name, key)).id != message.id:
         raise _park(message)
     arrivals: dict[int, Arrival] = {}
     last_id = 0
@@ -86,7 +87,9 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
     result = results.merge(members, is_split=after.is_split)
     note, sends = _transition(after.context, after.use, result, NO_VALUE)
     done = messages.done(arrival)
-    try:  # A redriven arrival gets a new id, so two can each be the last. The idempotency key admits only one.
+    # A redriven arrival gets a new id, so two arrivals can each be the last.
+    # The idempotency key admits only one of them.
+    try:
         await commit(message, _transaction(app, message, note, [*sends, done]), done.message["key"])
     except APIError as rejection:
         if rejection.error_type != "idempotency-mismatch":  # Otherwise another arrival has completed the group.
@@ -95,7 +98,8 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
 
 def _transition(context: Context, use: Use, result: Result, note: str) -> tuple[str, list[Outgoing]]:
     """Return the note for the ack of a finished node, and the messages that follow it."""
-    if use == "result":  # It has to fit into a note, so replace it now if it is too large.
+    # The workflow's result has to fit into a note, so replace it now if it is too large.
+    if use == "result":
         final_note = results.to_note(result)
         result = results.from_note(final_note)
         if not context.rest and context.slot is None:
