@@ -1,1 +1,1 @@
-"""The cluster layer: the Raft engine, the network, a node's processes, and the gateways' client for a shard."""
+"""The cluster layer: Raft, the network, replicas and their processes, shards, backups, diagnosis, and the client."""

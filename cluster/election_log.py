@@ -26,7 +26,7 @@ HANDOVERS: dict[Cause, str] = {
     "slow_disk": "this node's disk is much slower than another",
     "balance": "this node leads more shards than another",
 }
-"""The logged description of each reason for a handover."""
+"""The text for the process's log that describes each reason for a handover."""
 
 PRE_VOTE_LOG_S = 60.0
 """Minimum interval between log lines about pre-votes, which a replica without a leader requests four times a second."""

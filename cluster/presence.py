@@ -1,4 +1,4 @@
-"""Which gateways respond, and which named consumers are subscribed through them. Nothing here is logged.
+"""Which gateways respond, and which named consumers are subscribed through them. None of it enters the Raft log.
 
 A gateway announces its consumers to every replica of every shard, so a new leader knows them at once, and so does a
 shard to which their queue moves. An announcement lasts as long as its connection.

@@ -48,7 +48,7 @@ class StoredMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class GarbledMessage(StoredMessage, frozen=True, gc=False):
-    """A message that fails its checksum on every replica: it was logged that way, or it was salvaged.
+    """A message that fails its checksum on every replica: it entered the Raft log that way, or it was salvaged.
 
     It can be inspected, but is never delivered.
     """

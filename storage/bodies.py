@@ -97,7 +97,7 @@ def _one_by_one(rows: bytes, data: memoryview, sizes: Iterable[int]) -> Iterator
 
 
 def _sizes(chunk: Chunk, block: BlockSlice, first: int) -> tuple[int, ...]:
-    """Return the logged size of each message of `block`. An edited message is alone in its chunk."""
+    """Return the size in the Raft log of each message of `block`. An edited message is alone in its chunk."""
     return (block.size,) if block.count == 1 else message_sizes(chunk, first, block.count)
 
 

@@ -178,7 +178,7 @@ INDEXING_BYTES_MAX = 1024 * 1024
 """Maximum bytes of messages that the leader reads for indexing in one tick. It always reads at least one message."""
 
 INDEXING_PASSES_MAX = 16
-"""The number of passes over a slow chunk after which progress is logged, so that a new leader can resume there."""
+"""The number of passes over a slow chunk after which progress enters the Raft log, for a new leader to resume."""
 
 INDEXING_BODY_BYTES_MAX = 64 * 1024
 """The largest body that consumer filters parse, because the leader does so between other work. A larger body matches no

@@ -2,7 +2,8 @@
 
 `apply(state, index, entry)` executes every operation of a log entry and returns the outcomes. The same state, index and
 entry produce the same writes and outcomes, byte for byte, on every replica and every `State`. The rules use no I/O, no
-clock and no randomness: the leader stamps the time (`at_ms`), and gateways choose tokens, before the entry is logged.
+clock and no randomness: the leader stamps the time (`at_ms`), and gateways choose tokens, before the entry is
+appended to the Raft log.
 
 The life cycle of a message:
 

@@ -1,7 +1,7 @@
 """Describes what an operation changes, for the audit log.
 
-Every field is listed here by name, so that a new field is not logged by accident. Secrets, the bodies and
-attributes of messages, and filters, which may quote these or a failure reason, are never logged.
+Every field is listed here by name, so that a new field does not enter the audit log by accident. Secrets, the
+bodies and attributes of messages, and filters, which may quote these or a failure reason, never enter it.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ Values = dict[str, Any]
 
 
 class _Hidden(msgspec.Struct, frozen=True):
-    """A value that is compared, but not logged."""
+    """A value that is compared, but not written to the audit log."""
 
     value: object
 

@@ -1,1 +1,1 @@
-"""The native HTTP API: the `/v1` routes, with one module for each resource or operation."""
+"""The native HTTP API: the `/v1` routes, with a module or a folder for each feature."""

@@ -1,1 +1,1 @@
-"""Generates the OpenAPI description of the native API from its types."""
+"""The `Route` type, and the OpenAPI description that is generated from the native API's routes, types and examples."""

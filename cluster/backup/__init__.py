@@ -1,6 +1,8 @@
 """Backup and restore. A backup is the snapshot that a lagging follower would receive, stored as objects.
 
     destination, s3         a directory or a bucket
+    probe                   trying a destination before a snapshot is uploaded
+    errors, s3_errors       errors that name their cause and a remedy
     space                   leaving the node's disk enough free space
     objects                 compression, encryption and integrity of one object
     catalog                 the objects' names, and the manifests that describe restore points

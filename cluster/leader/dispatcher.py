@@ -1,9 +1,9 @@
 """Long polling at the leader: holds the receives that are waiting for messages.
 
-Nothing here is logged, so an idle poll costs only one small object. The receives of a queue wait in FIFO *lines*: one
-for each filter, and one for receives without a filter, regardless of which node the consumer polls. A proposed receive
-*claims* as many messages as it may take, until it is applied. One ready message therefore wakes exactly one consumer
-per line.
+Nothing here enters the Raft log, so an idle poll costs only one small object. The receives of a queue wait in FIFO
+*lines*: one for each filter, and one for receives without a filter, regardless of which node the consumer polls. A
+proposed receive *claims* as many messages as it may take, until it is applied. One ready message therefore wakes
+exactly one consumer per line.
 """
 
 from __future__ import annotations

@@ -286,7 +286,7 @@ class Leadership:
         return chosen
 
     def _has_moved(self, queue: str) -> bool:
-        """Whether another shard serves a queue. Receives from it are logged: only the log can refuse them safely."""
+        """Whether another shard serves a queue. Its receives enter the Raft log: only rules refuse them safely."""
         return self._ownership is not None and not self._ownership.owns(queue)
 
     def applied(self, index: int, term: int, result: EntryResult) -> None:

@@ -6,8 +6,8 @@ passing of time.
 
 The receives of a silent gateway (`cluster.presence`) are *suspended*: they leave their lines until it responds again.
 
-The active consumer of a single-active queue stays active for as long as it is subscribed or polls, although it logs
-nothing meanwhile: the leader does not propose the receives of other consumers.
+The active consumer of a single-active queue stays active for as long as it is subscribed or polls, although it adds
+nothing to the Raft log meanwhile: the leader does not propose the receives of other consumers.
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ class Receives:
         return True
 
     def _must_log_use(self, request: GatewayRequest, receive: Receive, now_s: float) -> bool:
-        """Whether this receive must be logged to keep an auto-deleting queue alive until its wait ends."""
+        """Whether this receive must enter the Raft log to keep an auto-deleting queue alive until its wait ends."""
         queue = find_queue(self._state, receive.queue)
         if queue is None or not queue.settings.delete_unused_after_ms:
             return False

@@ -1,4 +1,4 @@
-"""The router: computes the target queues of a publish, and writes them into the operation before it is logged.
+"""The router: finds the target queues of a publish, and adds them to the operation before it enters the Raft log.
 
 A publish waits in its topic's line until it has been matched (`cluster.leader.matching`). If a matching subscription
 changes before the publish is applied, the rules refuse the publish and it is routed again.

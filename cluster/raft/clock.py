@@ -1,7 +1,7 @@
 """Cluster time: the clock for leases, delays and lifetimes. It counts elapsed time, whatever the wall clocks do.
 
 Its one invariant is that it never gains on real time, apart from `SLEW`. It may lose time, which only makes things end
-late. Dates come from the calendar, which is cluster time plus a logged offset (`cluster.leader.wall_clocks`).
+late. Dates come from the calendar, which is cluster time plus a replicated offset (`cluster.leader.wall_clocks`).
 
   * A follower adopts every timestamp of its leader, and counts on with its boot clock. A timestamp is old when it
     arrives, so no follower is ahead of the leader, and a new leader simply continues with its own clock.

@@ -6,7 +6,7 @@ the new ones. Their states can then differ. Replicas that were migrated at the s
 
 Each migrated state therefore records that index, and each replica announces it in its hello:
 
-1. The first leader serves nothing until it has logged an `AdoptMigration` with the highest index among the members.
+1. The first leader serves nothing until an `AdoptMigration` with the highest index among the members is in its log.
    That state has the most entries applied under the rules that produced the clients' responses. The leader waits up to
    `WAIT_S` for members that are not connected yet.
 2. A replica that was migrated at another index treats its state as damaged. It stops serving, keeps voting, and

@@ -33,7 +33,7 @@ class Upgrades:
 
     @property
     def holds_requests(self) -> bool:
-        """Whether requests must wait until the level of a new cluster, or the decision after a migration, is logged."""
+        """Whether requests must wait for a new cluster's level, or a migration's decision, to enter the Raft log."""
         return self._levels.holds_requests or self.migration.is_undecided
 
     def propose(self, now_ms: int, now_s: float) -> None:

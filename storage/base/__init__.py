@@ -1,1 +1,1 @@
-"""Foundations of the log, the database and the rules: store protocols, background tasks, digests and file helpers."""
+"""Foundations of the log, the database and the rules: store protocols, background tasks, digests, encryption, files."""

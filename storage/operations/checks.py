@@ -1,4 +1,4 @@
-"""The check that the leader makes before logging an operation: whether its messages are intact."""
+"""The leader's check that an operation's messages are intact, before the operation enters the Raft log."""
 
 from __future__ import annotations
 

@@ -300,7 +300,7 @@ _outcome_decoder: msgspec.msgpack.Decoder[Outcome] = msgspec.msgpack.Decoder(Out
 
 
 class Item(msgspec.Struct, frozen=True):
-    """An operation with its id and its message block, as it is sent and logged."""
+    """An operation with its id and its message block, as it is sent and as it is stored in the Raft log."""
 
     session: int
     seq: int

@@ -60,7 +60,7 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
     """Estimate the messages that a receive would find, using the filter of `receive` if it has one.
 
     A group counts as one message, its minimum. If the filter has no index yet, or has not been used for a while, the
-    estimate is positive, so that the receive is logged and creates or refreshes the index.
+    estimate is positive, so that the receive enters the Raft log and creates or refreshes the index.
     """
     queue = find_queue(state, name)
     if queue is None or queue.settings.paused:

@@ -88,7 +88,7 @@ class Workflow(msgspec.Struct, array_like=True):
     phase: Phase = Phase.UPLOADING
     uploaded: int = 0
     cursor: int = NO_NODE
-    """The chain or group of the next node to be uploaded, or the next node of a sweep."""
+    """While uploading, the chain or group to which the next node belongs. While sweeping, the next node to visit."""
     bytes: int = 0
     """The size of its chunks."""
     ending: Ending | None = None

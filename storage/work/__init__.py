@@ -12,6 +12,10 @@ rates           rate limits
 lanes           fair scheduling of timers
 sessions        stored outcomes for retries
 history, notes  message events and consumer notes
+workflows       open workflows, which keep their indexes, quota usage and timer consistent
+workflow_steps  keeping a step up to date with its message
+calendar_time   steps of the calendar, and messages that wait for a date
+backup          the records of the last backup and of restores
 usage           quota accounting
 numbers         the numbers that identify queues, topics and filter indexes in keys
 segments, bitmaps, deliveries   pure functions on records

@@ -1,8 +1,8 @@
 """Activity: the last use of a queue with `delete_unused_after_ms`. Other queues have no such record.
 
-Operations that use a queue call `touch`. An empty receive is normally not logged, so the leader proposes it if it would
-wait beyond `Activity.used_ms` (`cluster.leader.receives`). That receive counts as use until its wait ends, plus a tenth
-of the setting. Polling therefore costs about ten log entries in each period.
+Operations that use a queue call `touch`. An empty receive normally stays out of the Raft log, so the leader proposes it
+if it would wait beyond `Activity.used_ms` (`cluster.leader.receives`). That receive counts as use until its wait ends,
+plus a tenth of the setting. Polling therefore costs about ten log entries in each period.
 
 When the period is over, the timer first waits for a grace period. After an outage, in which no client could use the
 queue, the timer is late and the grace period is longer, so that clients can reconnect.

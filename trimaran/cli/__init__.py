@@ -1,1 +1,1 @@
-"""The `trimaran` command, with one module for each subcommand."""
+"""The `trimaran` command, with a module or a folder for each subcommand."""

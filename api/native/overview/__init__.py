@@ -1,1 +1,1 @@
-"""Cluster-wide views: problems, stuck work, the queue table, rate history, search and the audit log."""
+"""Cluster-wide views: problems, stuck work, the queue table, rate history, browsing, search and the audit log."""

@@ -1,4 +1,4 @@
-"""`GET /v1/audit`: the changes and refused attempts that all reachable nodes have logged."""
+"""`GET /v1/audit`: the changes and refused attempts in the audit logs of all reachable nodes."""
 
 from __future__ import annotations
 

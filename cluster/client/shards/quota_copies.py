@@ -22,7 +22,7 @@ recovery can shorten the log, and the data shards ignore a version below the one
 
 
 class QuotaCopier:
-    """Remembers what each shard has reported and was sent, so that an idle cluster logs nothing."""
+    """Remembers what each shard has reported and was sent, so that an idle cluster adds no Raft log entries."""
 
     def __init__(
         self,

@@ -1,1 +1,1 @@
-"""Operations of HTTP push."""
+"""The operations and queries of HTTP push."""

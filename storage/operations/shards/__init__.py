@@ -1,1 +1,1 @@
-"""The operations of a sharded cluster, and the names by which all other operations are routed."""
+"""The operations, queries and outcomes of a sharded cluster."""

@@ -1,1 +1,1 @@
-"""Commands that prepare the files of a new cluster: configuration, certificates and the seal key."""
+"""Commands that prepare a cluster's files: configuration, certificates, the seal key and storage keys."""
