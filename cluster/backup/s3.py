@@ -78,7 +78,8 @@ class Bucket:
         try:
             self._store = self._connect(False, False)
         except (BaseError, ValueError) as error:
-            raise PermanentError(f"{url} cannot be used: {summary(error)}; check it and AWS_*") from error
+            remedy = "check that URL, and the environment variables that begin with AWS_"
+            raise PermanentError(f"{url} cannot be used: {summary(error)}; {remedy}") from error
 
     @contextmanager
     def _explained(self, action: str, path: str) -> Iterator[None]:

@@ -545,7 +545,7 @@ class MemoryInstaller:
         if len(self._data) != self._size or crc32(encoded) != int.from_bytes(checksum, "little"):
             raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
-            raise ValueError("the snapshot is too old for the received bodies, which omit messages that it needs")
+            raise ValueError("the received message bodies lack some that this snapshot needs; use a newer snapshot")
         if applied[0] < self._store.checkpoint_index:
             raise ValueError(
                 f"the snapshot is older than the local state: {applied[0]} is before {self._store.checkpoint_index}"

@@ -178,7 +178,7 @@ class DiskSnapshotInstaller:
         if self._descriptor < 0 or self._offset != self._size or not self._trailer.is_valid:
             raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
-            raise ValueError("the snapshot is too old for the received bodies, which omit messages that it needs")
+            raise ValueError("the received message bodies lack some that this snapshot needs; use a newer snapshot")
         self._check_age(applied[0])
         if not (self._log.contains_entry(*applied) or applied[0] <= self.bodies_upto):
             raise ValueError(f"bodies are missing after entry {self.bodies_upto}")

@@ -173,7 +173,10 @@ def _chosen(ids: tuple[int, ...], is_all: bool) -> tuple[int, ...] | None:
 def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool) -> int:
     print_json({action: changed}) if as_json else print_line(f"Rows {action}: {len(changed):,}")
     if others := sorted(set(ids) - set(changed)):
-        raise CommandError(f"not parked, and so unchanged: {', '.join(map(str, others))}. See: trimaran outbox status")
+        listed = ", ".join(map(str, others))
+        raise CommandError(
+            f"these rows are not parked, and were left as they are: {listed}. See: trimaran outbox status"
+        )
     return Exit.DONE
 
 

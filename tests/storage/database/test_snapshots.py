@@ -239,7 +239,7 @@ def test_min_snapshot_index_survives_restart(tmp_path: Path) -> None:
     store.close()
     store = opened(tmp_path / "store")
     assert store.start_install().bodies_upto == 2
-    with pytest.raises(ValueError, match="too old for the received bodies"):
+    with pytest.raises(ValueError, match="bodies lack some that this snapshot needs"):
         install(store, snapshot_chunks(snapshot), snapshot.applied)
     store.close()
     leader.close()
