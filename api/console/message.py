@@ -23,7 +23,7 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import (
     CompletionOut,
     DeadOut,
-    FateOut,
+    FinalStateOut,
     HistoryOut,
     ListedOut,
     QueueOut,
@@ -166,7 +166,7 @@ def _remaining_ms(until: str) -> int:
     return max(0, milliseconds(until) - int(time() * 1000))
 
 
-def _describe_final_state(fate: FateOut | None) -> str:
+def _describe_final_state(fate: FinalStateOut | None) -> str:
     if fate is None:
         return "The message is no longer in the queue."
     if fate["event"] == "forgotten":
@@ -229,7 +229,7 @@ def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None
     return [{"gap": 0, "reason": ""} | event for event in timeline]
 
 
-def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, fate: FateOut | None) -> str:
+def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, fate: FinalStateOut | None) -> str:
     """Return the reason of the latest failure. A dead letter keeps its own after the history has dropped it."""
     recorded = message["dead"] if message is not None and "dead" in message else fate
     reasons = (event["reason"] for event in reversed(timeline) if event["reason"])

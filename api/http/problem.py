@@ -28,7 +28,7 @@ _TYPE = "urn:trimaran:"
 _log = structlog.get_logger()
 
 
-class FateOut(msgspec.Struct):
+class FinalStateOut(msgspec.Struct):
     """The final state of a message that has left its queue. forgotten: it was acked, or its history has expired."""
 
     event: Annotated[str, describe(enum=[*sorted(FINAL_EVENTS), PURGED, FORGOTTEN])]
@@ -58,7 +58,7 @@ class ProblemOut(_Cause, total=False):
     queue: Annotated[str, describe("The queue that caused the publish or transaction to be refused.")]
     remedy: str
     outcome: Literal["unknown", "not_done"]
-    fate: FateOut
+    fate: FinalStateOut
     id: Annotated[str, describe("The id under which the node has logged this internal error.")]
     former_type: Annotated[str, LEGACY]
 

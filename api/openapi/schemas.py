@@ -26,6 +26,7 @@ _NAMES = {
     "CreatedKeyOut": "KeyMade",
     "ScrubStartedOut": "ScrubAsked",
     "CompletionOut": "End",
+    "FinalStateOut": "Fate",
     **{f"Simple{name}": f"Seed{name}" for name in ("Message", "Ack", "Sent", "Listed", "Received", "Page", "Acked")},
 }
 """Types whose published schema name differs from their class name. Generated clients depend on these names."""

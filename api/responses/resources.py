@@ -102,7 +102,7 @@ class PageOut(TypedDict):
     messages: list[ListedOut]
 
 
-class FateOut(TypedDict):
+class FinalStateOut(TypedDict):
     event: str
     timestamp: NotRequired[str]
     reason: NotRequired[str]
@@ -117,7 +117,7 @@ class CompletionOut(TypedDict):
     state: str
     reason: NotRequired[str]
     note: NotRequired[str]
-    fate: NotRequired[FateOut]
+    fate: NotRequired[FinalStateOut]
 
 
 class EventOut(TypedDict):
@@ -135,7 +135,7 @@ class HistoryOut(TypedDict):
     here: bool
     events: list[EventOut]
     forgotten: int
-    fate: NotRequired[FateOut]
+    fate: NotRequired[FinalStateOut]
 
 
 class ReasonOut(TypedDict):
@@ -462,31 +462,3 @@ class PushCheckOut(TypedDict):
 
 class ScheduleCheckOut(TypedDict):
     settings: dict[str, Any]
-
-
-class KeyOut(TypedDict):
-    id: str
-    roles: list[str]
-    queues: list[str]
-    note: str
-    created: str
-    last_used: str | None
-
-
-class KeysOut(TypedDict):
-    keys: list[KeyOut]
-    silent: list[str]
-
-
-class CreatedKeyOut(TypedDict):
-    id: str
-    roles: list[str]
-    queues: list[str]
-    note: str
-    created: str
-    last_used: str | None
-    secret: str
-
-
-class RotationOut(TypedDict):
-    certificate_path: str

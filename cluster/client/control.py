@@ -370,7 +370,9 @@ class ControlClient:
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from the local replica's applied state, however stale. Raises `ClusterError`."""
         assert is_query(query), "only queries can be answered locally"
-        response = await self._request(lambda number: LocalReadRequest(number, query), timeout_ms, self._reader())
+        response = await self._request(
+            lambda number: LocalReadRequest(number, query), timeout_ms, self._local_read_connection()
+        )
         assert isinstance(response, LocalReadResponse)
         return cast("LocalReadResponse[OutcomeT | Refused]", response)
 
@@ -383,7 +385,7 @@ class ControlClient:
         assert isinstance(response, LocalReadResponse)
         return response.outcome
 
-    def _reader(self) -> Connection | None:
+    def _local_read_connection(self) -> Connection | None:
         """Return the connection for local reads."""
         return self.links.own.connection
 

@@ -311,7 +311,7 @@ class Leadership:
         self._reads.add_all(self.completion_waiters.pop_unless(lambda queue: not self._has_moved(queue)))
 
     def _conclude(self, index: int, term: int, result: EntryResult) -> None:
-        self.receives.applied(result.more_ready)
+        self.receives.recheck_queues(result.more_ready)
         if result.ended and self.completion_waiters:
             self._reads.add_all(self.completion_waiters.pop_completed(result.ended))
         if index not in self._data_entries or self._indexing.is_due:

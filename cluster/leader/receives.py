@@ -109,7 +109,7 @@ class Receives:
             suspended.append(request)
         return True
 
-    def applied(self, more_ready: set[str]) -> None:
+    def recheck_queues(self, more_ready: set[str]) -> None:
         """Recheck these queues in the next tick, because an applied entry may have made messages available."""
         self._found.clear()
         self._more_ready |= more_ready

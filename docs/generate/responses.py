@@ -18,10 +18,10 @@ from trimaran.api.routes import ROUTES
 
 DIRECTORY = Path(__file__).parents[2] / "api" / "responses"
 _SUBJECTS = {
-    "cluster": ("nodes, shards and backups", ("cluster.", "api.admin.", "api.native.cluster", "api.native.members")),
-    "overview": ("problems, searches, charts and the audit log", ("api.overview.",)),
-    "push": ("push targets", ("api.push.",)),
-    "workflows": ("workflows", ("api.workflows.",)),
+    "cluster": ("nodes, shards, backups and access keys", ("cluster.", "api.native.admin.")),
+    "overview": ("problems, searches, charts and the audit log", ("api.native.overview.",)),
+    "push": ("push targets", ("api.native.push",)),
+    "workflows": ("workflows", ("api.native.workflows.",)),
     "resources": ("queues, messages and the other resources", ("",)),
 }
 """Each module's subject, and the prefixes of the modules that define its types. The first match applies."""

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from cyclopts import App, Parameter, validators
 
 from trimaran.api.http.legacy import current_reasons
-from trimaran.api.responses import CompletionOut, FateOut, HistoryOut, ListedOut, PageOut, ReasonsOut, RetriedOut
+from trimaran.api.responses import CompletionOut, FinalStateOut, HistoryOut, ListedOut, PageOut, ReasonsOut, RetriedOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import read_attribute, show_message
 from trimaran.cli.terminal.output import (
@@ -203,7 +203,7 @@ def await_(
     if json:
         print_json(result)
         return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
-    fate = result.get("fate") or FateOut(event=result["state"])
+    fate = result.get("fate") or FinalStateOut(event=result["state"])
     reason = result.get("reason") or fate.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
     print_line(f"message {message_id} is {fate['event']}{why}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.api.access.rights import Grant
-from trimaran.api.http.problem import FateOut, Problem, refused
+from trimaran.api.http.problem import FinalStateOut, Problem, refused
 from trimaran.api.http.times import timestamp
 from trimaran.storage.operations.messages import FinalState
 from trimaran.storage.operations.refusals import Refused
@@ -63,13 +63,13 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
         remedy = _RESEND
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
     if fate.what != NEVER_SENT:
-        problem.document |= {"title": "The message is no longer in the queue", "fate": fate_out(fate)}
+        problem.document |= {"title": "The message is no longer in the queue", "fate": final_state_out(fate)}
     return problem
 
 
-def fate_out(fate: FinalState) -> FateOut:
+def final_state_out(fate: FinalState) -> FinalStateOut:
     """Return a final state as a response object."""
-    out = FateOut(fate.what)
+    out = FinalStateOut(fate.what)
     if fate.at_ms:
         out.timestamp = timestamp(fate.at_ms)
     if fate.why:

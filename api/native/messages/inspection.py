@@ -20,7 +20,7 @@ from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import encode_document, encode_list
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.legacy import LEGACY_REASONS
-from trimaran.api.http.problem import SERVER, FateOut, Problem, invalid, refused
+from trimaran.api.http.problem import SERVER, FinalStateOut, Problem, invalid, refused
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
     integer,
@@ -31,7 +31,7 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import read_time, timestamp
-from trimaran.api.native.messages.final_states import fate_out, not_found, redact
+from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import messages_in
@@ -80,7 +80,7 @@ class HistoryOut(msgspec.Struct):
     here: Annotated[bool, describe("Whether the message is still in the queue.")]
     events: list[EventOut]
     forgotten: Annotated[Count, describe("The number of older events of this message's batch that were discarded.")]
-    fate: FateOut | UnsetType = UNSET
+    fate: FinalStateOut | UnsetType = UNSET
 
 
 class CompletionOut(msgspec.Struct):
@@ -92,7 +92,7 @@ class CompletionOut(msgspec.Struct):
     note: (
         Annotated[str, describe("Its consumer's progress or result. A `monitor` key does not get it.")] | UnsetType
     ) = UNSET
-    fate: FateOut | UnsetType = UNSET
+    fate: FinalStateOut | UnsetType = UNSET
 
 
 class ReasonOut(msgspec.Struct):
@@ -201,7 +201,7 @@ async def get_message_history(request: web.Request) -> web.Response:
     events = [_event(event, request[GRANT]) for event in history.events]
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.final_state is not None:
-        out.fate = fate_out(redact(history.final_state, request[GRANT]))
+        out.fate = final_state_out(redact(history.final_state, request[GRANT]))
     return respond(request, out, headers=headers)
 
 
@@ -224,7 +224,7 @@ async def await_message(request: web.Request) -> web.Response:
     if found.note is not None and any(request[GRANT].allows(Need(right, name)) for right in (Right.SEND, Right.READ)):
         out.note = found.note
     if found.final_state is not None:
-        out.fate = fate_out(redact(found.final_state, request[GRANT]))
+        out.fate = final_state_out(redact(found.final_state, request[GRANT]))
     return respond(request, out)
 
 

@@ -101,7 +101,7 @@ class DataShardClient(ShardClient):
         if self.links.is_isolated:
             raise ClusterError("not_done", self._no_majority)
 
-    def _reader(self) -> Connection:
+    def _local_read_connection(self) -> Connection:
         """Return this node's replica if it is ready, otherwise the leader, otherwise the most current replica."""
         links = self.links
         now_s = time.monotonic()

@@ -59,8 +59,11 @@ class Slot(msgspec.Struct, array_like=True):
     size: int
 
 
-class Context(msgspec.Struct, omit_defaults=True):
-    """The work that follows a node: the `rest` of its chain, and then the arrival at `slot` if it is in a group."""
+class Continuation(msgspec.Struct, omit_defaults=True):
+    """The work that follows a node: the `rest` of its chain, and then the arrival at `slot` if it is in a group.
+
+    Fields that hold a continuation are named `context`, because messages store that name.
+    """
 
     id: str
     rest: list[Node] = []
@@ -70,7 +73,7 @@ class Context(msgspec.Struct, omit_defaults=True):
 class Run(msgspec.Struct, tag=True, omit_defaults=True):
     """The workflow's part of a step's message. `number` makes the body unique, for queues that deduplicate bodies."""
 
-    context: Context
+    context: Continuation
     number: int
     use: Use = "none"
     inputs: list[str] = []
@@ -80,7 +83,7 @@ class Run(msgspec.Struct, tag=True, omit_defaults=True):
 class Start(msgspec.Struct, tag=True, omit_defaults=True):
     """Starts a group."""
 
-    context: Context
+    context: Continuation
     group: Group
     input: Result | None = None
 
@@ -91,7 +94,7 @@ class Arrival(msgspec.Struct, tag=True, omit_defaults=True):
     id: str
     slot: Slot
     result: Result | None = None
-    context: Context | None = None
+    context: Continuation | None = None
     is_split: bool = False
     use: Use = "none"
 
@@ -128,12 +131,12 @@ def needs_input(node: Node) -> bool:
     return bool(node.inputs) if isinstance(node, Step) else any(needs_input(branch[0]) for branch in node.branches)
 
 
-def advance(context: Context, result: Result | None) -> list[Outgoing]:
+def advance(context: Continuation, result: Result | None) -> list[Outgoing]:
     """Return the message that follows a finished node, or none at the end of the workflow."""
     if not context.rest:
         return [] if context.slot is None else [_arrival(Arrival(context.id, context.slot, result))]
     node = context.rest[0]
-    after = Context(context.id, context.rest[1:], context.slot)
+    after = Continuation(context.id, context.rest[1:], context.slot)
     key = key_of(context.id, node.number)
     given = result if needs_input(node) else None
     if isinstance(node, Group):
@@ -154,7 +157,7 @@ def fan_out(start: Start) -> list[Outgoing]:
     messages = [_arrival(continuation, PARK_MIN_S if size else 0)]
     for index, branch in enumerate(group.branches):
         messages += advance(
-            Context(workflow_id, branch, Slot(group.queue, group.join_number, index, size)), start.input
+            Continuation(workflow_id, branch, Slot(group.queue, group.join_number, index, size)), start.input
         )
     return messages
 

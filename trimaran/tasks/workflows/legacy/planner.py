@@ -6,7 +6,7 @@ from uuid import uuid4
 
 from trimaran.tasks.sending import Outgoing
 from trimaran.tasks.workflows import plan
-from trimaran.tasks.workflows.legacy.messages import Context, Group, Node, Step, advance, needs_input
+from trimaran.tasks.workflows.legacy.messages import Continuation, Group, Node, Step, advance, needs_input
 
 BRANCHES_MAX = 32
 """A group with more members is split into nested groups."""
@@ -18,7 +18,7 @@ def first_message(workflow: plan.Plan) -> tuple[Outgoing, str]:
     workflow_id = uuid4().hex
     nodes = planner.nodes(workflow.chain)
     planner.link(nodes, "result", "")
-    (first,) = advance(Context(workflow_id, nodes), None)
+    (first,) = advance(Continuation(workflow_id, nodes), None)
     return first, f"{workflow_id}:{planner.count}:{','.join(sorted(workflow.queues))}"
 
 

@@ -16,7 +16,7 @@ from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows.commit import TEMPORARY, Completion, commit
 from trimaran.tasks.workflows.legacy import messages, results
-from trimaran.tasks.workflows.legacy.messages import ARGUMENT, CONTINUATION, Arrival, Context, Done, Run, Start
+from trimaran.tasks.workflows.legacy.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
 from trimaran.tasks.workflows.legacy.results import Result
 from trimaran.tasks.workflows.plan import Use
 
@@ -96,7 +96,7 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
             raise
 
 
-def _transition(context: Context, use: Use, result: Result, note: str) -> tuple[str, list[Outgoing]]:
+def _transition(context: Continuation, use: Use, result: Result, note: str) -> tuple[str, list[Outgoing]]:
     """Return the note for the ack of a finished node, and the messages that follow it."""
     # The workflow's result has to fit into a note, so replace it now if it is too large.
     if use == "result":
