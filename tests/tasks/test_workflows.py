@@ -16,8 +16,8 @@ from trimaran import Conflict, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.tasks.signature import read_body
-from trimaran.tasks.workflows.legacy import planner, steps
-from trimaran.tasks.workflows.legacy.messages import CONTINUATION, PARK_MIN_S
+from trimaran.tasks.workflows.fallback import planner, steps
+from trimaran.tasks.workflows.fallback.messages import CONTINUATION, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
 
 

@@ -20,8 +20,8 @@ from trimaran.tasks.middleware import Call
 from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
 from trimaran.tasks.signature import NO_RESULT, UnknownCall, read_body
-from trimaran.tasks.workflows.legacy.messages import CONTROL_TASK
-from trimaran.tasks.workflows.legacy.steps import handle_control
+from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK
+from trimaran.tasks.workflows.fallback.steps import handle_control
 from trimaran.tasks.workflows.plan import StepInfo
 from trimaran.tasks.workflows.steps import finish_step, read_call, start_step
 

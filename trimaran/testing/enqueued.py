@@ -15,7 +15,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import NoResult, read_body
 from trimaran.tasks.workflows import plan, results
-from trimaran.tasks.workflows.legacy.messages import ARGUMENT, CONTROL_TASK
+from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTROL_TASK
 from trimaran.tasks.workflows.steps import read_call
 
 

@@ -48,7 +48,7 @@ from trimaran.storage.operations.settle import Claim, Extend
 from trimaran.storage.records import Chunk, Segment
 from trimaran.storage.records.workflows import blocked_prefix
 from trimaran.storage.work.workflows import find_content, read_node, read_workflow
-from trimaran.tasks.workflows.legacy.messages import is_control_group
+from trimaran.tasks.workflows.fallback.messages import is_control_group
 
 NAME = "test"
 RENEWED_LEASE_MS = 30_000

@@ -9,7 +9,7 @@ import re
 from trimaran.client.errors import DeadLetter
 from trimaran.client.messages import describe_error
 from trimaran.tasks.execution import Execution
-from trimaran.tasks.workflows.legacy.messages import CONTROL_TASK
+from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK
 
 LEVELS = {
     "done": logging.INFO,

@@ -14,7 +14,7 @@ from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.signature import NoResult
 from trimaran.tasks.status import JobState, Status, wait_until_ended
 from trimaran.tasks.workflows import results
-from trimaran.tasks.workflows.legacy.ref import LegacyRef
+from trimaran.tasks.workflows.fallback.ref import LegacyRef
 from trimaran.tasks.workflows.results import TaskRegistry
 
 _ID = re.compile(r"([0-9a-f]{32}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)

@@ -16,8 +16,8 @@ from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, NoResult, l
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows import results
 from trimaran.tasks.workflows.commit import TEMPORARY, commit_when_possible
-from trimaran.tasks.workflows.legacy import steps as legacy
-from trimaran.tasks.workflows.legacy.messages import Run
+from trimaran.tasks.workflows.fallback import steps as fallback
+from trimaran.tasks.workflows.fallback.messages import Run
 from trimaran.tasks.workflows.plan import ARGUMENT, StepInfo
 
 RETRY_S = 1.0
@@ -28,7 +28,7 @@ _read_info = msgspec.json.Decoder(StepInfo).decode
 def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Arguments, StepInfo | Run | None]:
     """Decode a call's arguments, and its part of the workflow if it is a step. `start_step` adds the inputs."""
     if not body.arguments or ARGUMENT not in body.arguments:
-        return legacy.read_call(app, task, body)
+        return fallback.read_call(app, task, body)
     step = _read_info(body.arguments.pop(ARGUMENT))
     return task.signature.read(body), step
 
@@ -75,7 +75,7 @@ async def finish_step(
     if step.use == "argument" and note.startswith(NO_RESULT):
         raise DeadLetter(f"the workflow cannot continue: {note.removeprefix(NO_RESULT)}")
     if isinstance(step, Run):
-        return await commit_when_possible(message, legacy.completion(app, message, task, step, note), on_wait)
+        return await commit_when_possible(message, fallback.completion(app, message, task, step, note), on_wait)
     params = {"receipt": message.receipt, "note": limit_note(note)}
     if step.use != "none":
         params["result"] = header + note

@@ -11,7 +11,7 @@ from typing import Any
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, NotFound, TooLarge, TrimaranError
 from trimaran.tasks.sending import Producer, transact, within_timeout
-from trimaran.tasks.workflows.legacy.planner import first_message
+from trimaran.tasks.workflows.fallback.planner import first_message
 from trimaran.tasks.workflows.plan import Plan
 
 log = logging.getLogger("trimaran")

@@ -15,9 +15,9 @@ from trimaran.tasks.signature import Arguments, CallBody, limit_note, read_body
 from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows.commit import TEMPORARY, Completion, commit
-from trimaran.tasks.workflows.legacy import messages, results
-from trimaran.tasks.workflows.legacy.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
-from trimaran.tasks.workflows.legacy.results import Result
+from trimaran.tasks.workflows.fallback import messages, results
+from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
+from trimaran.tasks.workflows.fallback.results import Result
 from trimaran.tasks.workflows.plan import Use
 
 RETRY_S = 5.0

@@ -15,8 +15,8 @@ from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.signature import NoResult
 from trimaran.tasks.status import FORGOTTEN, PENDING, JobState, Status, observe, wait_until_ended
-from trimaran.tasks.workflows.legacy import results
-from trimaran.tasks.workflows.legacy.messages import key_of
+from trimaran.tasks.workflows.fallback import results
+from trimaran.tasks.workflows.fallback.messages import key_of
 from trimaran.tasks.workflows.results import TaskRegistry
 
 REQUESTS_MAX = 16

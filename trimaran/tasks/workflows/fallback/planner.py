@@ -6,7 +6,7 @@ from uuid import uuid4
 
 from trimaran.tasks.sending import Outgoing
 from trimaran.tasks.workflows import plan
-from trimaran.tasks.workflows.legacy.messages import Continuation, Group, Node, Step, advance, needs_input
+from trimaran.tasks.workflows.fallback.messages import Continuation, Group, Node, Step, advance, needs_input
 
 BRANCHES_MAX = 32
 """A group with more members is split into nested groups."""

@@ -8,7 +8,7 @@ import msgspec
 
 from trimaran.tasks.sending import Outgoing
 from trimaran.tasks.signature import CallBody, write_body
-from trimaran.tasks.workflows.legacy.results import Result
+from trimaran.tasks.workflows.fallback.results import Result
 from trimaran.tasks.workflows.plan import Use
 
 CONTROL_TASK = "trimaran.workflow"
