@@ -149,8 +149,10 @@ class Gateways:
         self._checks: SelfChecks | None = None
         self._last: Report | None = None
         self._last_s = 0.0
-        self._sent, self._sent_s = b"", 0.0
-        """The report that all gateways have, and when it was sent. Empty if one gateway has been sent another since."""
+        self._sent = b""
+        """The report that all gateways have. Empty if one gateway has been sent another since."""
+        self._sent_s = 0.0
+        """When that report was sent."""
         self._local_gone: asyncio.Future[None] | None = None
 
     def connected(self, gateway: Connection) -> None:
@@ -442,7 +444,8 @@ class _Digests:
             if store is None:
                 raise DamageError("the store cannot be used")
             if self._current is None:
-                self._current, self._served, self._waiting = store.start_digest(), self._waiting, []
+                self._current = store.start_digest()
+                self._served, self._waiting = self._waiting, []
             if not self._current.ready:
                 return
             found = self._current.result

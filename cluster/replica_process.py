@@ -60,9 +60,11 @@ TIMER_S = 0.001
 loop.
 """
 
-STALL_S, PAUSE_S = 0.25, 0.02
-"""After a tick that took `STALL_S`, the next one waits for `PAUSE_S`. A handshake needs several iterations of the event
-loop, and would never meet its deadline if each of them waited for a slow disk.
+STALL_S = 0.25
+"""A tick that takes this long is followed by a pause."""
+PAUSE_S = 0.02
+"""The length of that pause. A handshake needs several iterations of the event loop, and would never meet its deadline
+if each of them waited for a slow disk.
 """
 
 _NO_RAFT_PORT = "this node has no Raft port: start it with --raft HOST:PORT, an address that other nodes can reach"

@@ -433,10 +433,10 @@ WORKFLOW_BLOCKED_CHECK_MS = 1000
 WORKFLOW_NODE_BYTES = 100
 """About the size of a node's record. It counts towards the size of a finished workflow, with the results."""
 
-WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN = NOTES_BYTES_MAX, 10 * 60 * 1000
-"""A finished workflow that would bring its queue's finished workflows above this size is kept only for this time.
-They count towards no quota.
-"""
+WORKFLOW_KEPT_BYTES_MAX = NOTES_BYTES_MAX
+"""Size of a queue's finished workflows above which further ones are kept only briefly. They count towards no quota."""
+WORKFLOW_KEPT_MS_MIN = 10 * 60 * 1000
+"""How long a finished workflow is kept at most if it would exceed `WORKFLOW_KEPT_BYTES_MAX`."""
 
 QUOTAS_MAX = 100
 """Maximum quotas in a cluster. The name of every created or deleted resource is matched against each."""

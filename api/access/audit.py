@@ -122,7 +122,8 @@ class Audit:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        pending, parts, self._pending, self._parts = self._pending, self._parts, Counter(), {}
+        pending, self._pending = self._pending, Counter()
+        parts, self._parts = self._parts, {}
         self._refused.clear()
         if pending:
             records = [_merged(record, count, parts[record]) for record, count in pending.items()]

@@ -162,7 +162,8 @@ class KeyCache:
     async def _refetch(self) -> None:
         await asyncio.sleep(self._refetched_s + REFETCH_INTERVAL_S - time.monotonic())
         # A caller that arrives from now on starts another refetch, because its key may be newer than this fetch.
-        self._refetching, self._refetched_s = None, time.monotonic()
+        self._refetching = None
+        self._refetched_s = time.monotonic()
         await self._fetch_once()
 
     async def _fetch_once(self) -> None:

@@ -39,7 +39,8 @@ class KeyUses:
         """Report the buffered uses now."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
-        pending, self._pending, self._flush_timer = self._pending, {}, None
+        self._flush_timer = None
+        pending, self._pending = self._pending, {}
         if pending:
             self._client.shard_0.report_key_uses(pending)
 

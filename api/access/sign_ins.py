@@ -20,8 +20,10 @@ FORGET_S = 60.0
 """Longest time for which failures are counted."""
 REMEMBERED_MAX = 10_000
 """Most addresses and key ids that are tracked. Unauthenticated clients choose them, so they need a bound."""
-DELAY_STEP_S, DELAY_MAX_S = 0.02, 2.0
-"""The delay added for each recent failure from the same address or for the same key, and the longest delay."""
+DELAY_STEP_S = 0.02
+"""The delay added for each recent failure from the same address or for the same key."""
+DELAY_MAX_S = 2.0
+"""The longest delay of a failed sign-in."""
 
 
 class FailedSignIns:

@@ -199,8 +199,10 @@ def _translate_problem(problem: Problem) -> AwsError:
 # --- client context ---------------------------------------------------------------------------------------------------
 
 
-_SERVICES_IN_JSON, _SERVICES_IN_QUERY = (SQS.name,), (SQS.name, SNS.name)
-"""The services that a request may be signed for. A form names its service, but is parsed only after authentication."""
+_SERVICES_IN_JSON = (SQS.name,)
+"""The services that a request in the JSON protocol may be signed for."""
+_SERVICES_IN_QUERY = (SQS.name, SNS.name)
+"""The services that a form may be signed for. It names its service, but is parsed only after authentication."""
 
 
 def base_url(request: web.Request) -> str:

@@ -140,7 +140,9 @@ async def _summary(visit: Visit) -> dict[str, Any]:
         pushed = [each for each in await visible_targets(visit.request) if each.queue == name]
     except ClusterError:
         # Show the page without these problems. The leader has already supplied the rest of it.
-        queues, stuck, pushed = Queues(), StuckWork(), []
+        queues = Queues()
+        stuck = StuckWork()
+        pushed = []
     # Find the queue's problems here. GET /v1/problems lists only ten queues per kind of problem, and might omit it.
     found = problems_of(queues, name, now_ms, stuck)
     # A failing push target explains the backlog, so its finding replaces the one about the backlog.

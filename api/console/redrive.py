@@ -45,8 +45,9 @@ async def show(visit: Visit) -> web.Response:
     source = params.get("from", "")
     found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit))
     tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
+    preview = None
     # Check the right before requesting a preview, because a refused request would appear in the audit log.
-    preview, may_move = None, visit.may(Right.MANAGE)
+    may_move = visit.may(Right.MANAGE)
     if found["groups"] and may_move and not visit.is_stale:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
             preview = await visit.call(

@@ -31,8 +31,10 @@ from trimaran.storage.subscription_queues import is_subscription_queue
 JSON = "application/json"
 MSGPACK = "application/msgpack"
 READ_METHODS = ("GET", "HEAD")
-APPLIED_INDEX, STALENESS_MS = "Trimaran-Applied-Index", "Trimaran-Staleness-Ms"
-"""Response headers of a local read: the replica's applied index, and how stale its state may be."""
+APPLIED_INDEX = "Trimaran-Applied-Index"
+"""Response header of a local read: the replica's applied index."""
+STALENESS_MS = "Trimaran-Staleness-Ms"
+"""Response header of a local read: how stale the replica's state may be."""
 RESPONSE_HEADERS = {
     kind: CIMultiDict({"Content-Type": kind, "Cache-Control": "no-store", "Server": SERVER}) for kind in (JSON, MSGPACK)
 }

@@ -27,8 +27,10 @@ from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.responses import Kind, Result, result_of
 from trimaran.client.transport.resolver import Resolver
 
-RESPONSE_BYTES_MAX, RESPONSE_WAIT_S = 4096, 0.25
-"""A response's body is read only so that the connection can be reused. Beyond these limits, it is closed instead."""
+RESPONSE_BYTES_MAX = 4096
+"""A response's body is read only so that the connection can be reused. At this size, it is closed instead."""
+RESPONSE_WAIT_S = 0.25
+"""How long to wait for a response's body before closing the connection instead."""
 KEEP_ALIVE_S = 1.5
 """Shorter than the idle timeout of common servers, so that none closes a connection just as a request is sent."""
 CONNECT_SHARE = 0.9

@@ -10,8 +10,10 @@ from trimaran.api.gateway.context import GatewayContext
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack
 
-RETRY_S, RETRY_FOR_S = 0.25, 60.0
-"""A settlement is retried while the cluster is unavailable. If it fails for good, the message is delivered again."""
+RETRY_S = 0.25
+"""Pause between the attempts of a settlement while the cluster is unavailable."""
+RETRY_FOR_S = 60.0
+"""How long a settlement is retried. If it fails for good, the message is delivered again."""
 
 
 class Settler:

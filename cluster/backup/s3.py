@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 TIMEOUT_S = 30.0
 """How long S3 may stay silent. A failed request is retried until twice that time has passed."""
 
-SMALL_BYTES, TRANSFER_TIMEOUTS = 256 * 1024, 20
-"""A transfer may take this many timeouts in all, which is enough for a usual object at 64 kbit/s. obstore cannot see
-the progress of an upload, so only small ones time out sooner.
-"""
+SMALL_BYTES = 256 * 1024
+"""Only uploads up to this size time out after one timeout, because obstore cannot see the progress of an upload."""
+TRANSFER_TIMEOUTS = 20
+"""A transfer may take this many timeouts in all, which is enough for a usual object at 64 kbit/s."""
 
 _RETRIES_MAX = 10
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")

@@ -39,8 +39,10 @@ MERGED_MESSAGES_MAX = 256
 """Messages per merged operation. This is the most that a leader puts into one entry if it handles them one by one."""
 MERGED_BYTES_MAX = 1024 * 1024
 """Bytes per merged operation. A larger one would delay small requests."""
-REQUEST_MESSAGES_MAX, REQUEST_BYTES_MAX = 32, 64 * 1024
-"""Size limits of a mergeable request. A larger one would gain nothing from merging."""
+REQUEST_MESSAGES_MAX = 32
+"""Maximum messages of a mergeable request. A larger one would gain nothing from merging."""
+REQUEST_BYTES_MAX = 64 * 1024
+"""Maximum size of a mergeable send, for the same reason."""
 IN_FLIGHT_MAX = 2
 """Operations in flight per merge queue: one travels to the leader while the other is being written."""
 NO_BLOCK = memoryview(b"")

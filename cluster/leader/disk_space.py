@@ -102,7 +102,8 @@ class ClusterDiskSpace:
 
     def measured(self, free_bytes: int, now_s: float, size_limit: int | None = None) -> None:
         """Record how many bytes are free for this replica's store. See `Store.size_limit`."""
-        had_space, self.has_local_space = self.has_local_space, free_bytes >= self.reserve_bytes
+        had_space = self.has_local_space
+        self.has_local_space = free_bytes >= self.reserve_bytes
         self.size_limit = size_limit
         if had_space is not self.has_local_space:
             self._since_s = now_s

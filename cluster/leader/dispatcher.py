@@ -20,8 +20,10 @@ from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.search import WaitingConsumer, WaitingList
 
-WAITING_LOOKED_AT, WAITING_LISTED = 2000, 100
-"""Maximum receives that are read to list a queue's waiting consumers, and maximum consumers in that list."""
+WAITING_LOOKED_AT = 2000
+"""Maximum receives that are read to list a queue's waiting consumers."""
+WAITING_LISTED = 100
+"""Maximum consumers in that list."""
 STALE_DEADLINES_MAX = 1024
 """Number of obsolete deadlines, left behind by woken receives, that the heap may hold before it is rebuilt."""
 

@@ -52,7 +52,8 @@ class Indexing:
         """Return the step that the search found, if any, as an item to propose."""
         if self._found is None:
             return []
-        found, self._found, self._is_in_flight = self._found, None, True
+        found, self._found = self._found, None
+        self._is_in_flight = True
         return [encode_item(0, 0, found)]
 
     def done(self) -> None:

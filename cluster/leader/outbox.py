@@ -76,7 +76,8 @@ class Outbox:
         """Send the queued outcomes. They reflect only committed entries, which are durable on a majority."""
         if not self._answers:
             return
-        answers, self._answers, self.answer_bytes = self._answers, {}, 0
+        answers, self._answers = self._answers, {}
+        self.answer_bytes = 0
         for gateway, items in answers.items():
             frame: list[bytes] = []
             size = 0

@@ -30,10 +30,10 @@ from trimaran.storage.queries.queues import Receivable, receivable
 from trimaran.storage.queries.summary import is_key_remembered, is_remembered
 from trimaran.storage.work import activity
 
-LONG_WAIT_MS, GRANULARITY_S = 10_000, 0.1
-"""Waits of at least `LONG_WAIT_MS` are rounded up to a multiple of `GRANULARITY_S`, which adds at most 1 %. Waits that
-end together share a tick and a frame.
-"""
+LONG_WAIT_MS = 10_000
+"""Waits of at least this length are rounded up. Waits that end together share a tick and a frame."""
+GRANULARITY_S = 0.1
+"""The end of a long wait is rounded up to a multiple of this, which adds at most 1 %."""
 QUIET_ENTRIES_MAX = 1000
 """A receive waits beyond `WAIT_MS_MAX` only until the log has grown by this many entries, because the replicas remember
 all later outcomes of its gateway while it waits.

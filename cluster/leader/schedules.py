@@ -164,8 +164,10 @@ def last_until(timing: Timing, first_ms: int, until_ms: int) -> tuple[int, int]:
 
     `first_ms` must itself be a fire time.
     """
+    found_ms = first_ms
     # Invariant: there is no fire time in (`end_ms`, `until_ms`].
-    found_ms, end_ms, steps = first_ms, until_ms, 0
+    end_ms = until_ms
+    steps = 0
     while found_ms < end_ms:
         middle_ms = (found_ms + end_ms) // 2
         next_ms = timing.next_after(middle_ms)

@@ -292,7 +292,8 @@ class Peers:
         while True:
             await sleep_until_aligned(PING_S)
             timeout_s = max(DISCONNECT_AFTER_S, 2 * self._silence_s) + self._allowance_s()
-            now_s, sent_to, self._sent_to = time.monotonic(), self._sent_to, set()
+            now_s = time.monotonic()
+            sent_to, self._sent_to = self._sent_to, set()
             for name, connection in list(self._dialled.items()):
                 if name not in sent_to:
                     connection.send(PING)

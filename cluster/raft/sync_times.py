@@ -10,8 +10,10 @@ from math import inf
 
 SLOW_S = 0.05
 """A commit that takes this long is slow. Even network volumes need only a few milliseconds."""
-SLOW_COMMITS, SLOW_FOR_S = 8, 3.0
-"""A disk is slow once this many consecutive commits of entries, over this long, were all slow."""
+SLOW_COMMITS = 8
+"""A disk is slow once this many consecutive commits of entries were all slow."""
+SLOW_FOR_S = 3.0
+"""The shortest time that those commits must span."""
 SLOW_MEMORY_S = 60.0
 """For how long a disk stays slow without any further commit."""
 SLOWER_FACTOR = 4

@@ -366,7 +366,8 @@ class Replica:
         return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
 
     def _read_inbox(self) -> None:
-        inbox, self._inbox, self._appends = self._inbox, [], 0
+        inbox, self._inbox = self._inbox, []
+        self._appends = 0
         for handle in inbox:
             handle()
 

@@ -24,11 +24,15 @@ _THRESHOLDS = (5000, 1, 1)
 they are never scanned. A full collection runs after about 30,000 new objects, and takes a few milliseconds.
 """
 
-UNCOLLECTED_MAX, COUNT_S = 3000, 0.25
-"""Number of unfrozen objects that triggers a collection, and the interval at which they are counted."""
+UNCOLLECTED_MAX = 3000
+"""Number of unfrozen objects that triggers a collection."""
+COUNT_S = 0.25
+"""Interval at which the unfrozen objects are counted."""
 
-FULL_COLLECTION_S, IDLE_TIMEOUT_S = 600.0, 3600.0
-"""Interval between a gateway's collections of frozen objects, and how long it waits at most for an idle moment."""
+FULL_COLLECTION_S = 600.0
+"""Interval between a gateway's collections of frozen objects."""
+IDLE_TIMEOUT_S = 3600.0
+"""How long such a collection waits at most for an idle moment."""
 IDLE_S = 0.1
 
 

@@ -18,8 +18,10 @@ from trimaran.storage.roles import ALL_QUEUES
 
 REPLICAS = 3
 """Replicas of a new shard, unless the operator names its nodes."""
-RATE_MIN, BYTES_MIN = 10.0, 64 * 1024 * 1024
-"""Below these totals, rates and sizes are mostly chance, and count for correspondingly less."""
+RATE_MIN = 10.0
+"""Below this total, rates are mostly random, and count for correspondingly less."""
+BYTES_MIN = 64 * 1024 * 1024
+"""Below this total, sizes are mostly random, and count for correspondingly less."""
 QUEUES_WEIGHT = 0.05
 """Weight of all queues together, where all traffic and all bytes weigh 1 each. It decides in an idle cluster."""
 SCATTERED_MAX = 100

@@ -18,8 +18,10 @@ from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMa
 from trimaran.storage.roles import ALL_QUEUES, matcher
 
 MIB = 1024 * 1024
-STEPS_MAX, PATTERN_BYTES_MAX = 1000, MIB
-"""Limits of the splits and assignments in the map. It only grows, and must fit into one log entry."""
+STEPS_MAX = 1000
+"""Maximum splits and assignments in the map. The map only grows, and must fit into one log entry."""
+PATTERN_BYTES_MAX = MIB
+"""Maximum total size of their patterns."""
 
 
 def describe_task(task: Task) -> str:

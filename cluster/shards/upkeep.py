@@ -100,7 +100,8 @@ class Upkeep:
                 ]
         if (directory := self._router.shard_0.leader_report()) is not None:
             # The leader of shard 0 is never moved, but counts as load, because its node also runs the controller.
-            leaders[0], candidates[0] = directory.node, []
+            leaders[0] = directory.node
+            candidates[0] = []
         if (handover := choose_handover(leaders, candidates)) is not None:
             self._handover_s = time.monotonic()
             self._router.data_shards[handover[0]].request_handover(handover[1])

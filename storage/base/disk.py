@@ -13,8 +13,10 @@ from trimaran.storage.base.background import Pause, no_pause
 
 STORE = "store"
 """Name of the store's folder within the replica's directory."""
-STATE, LOG = "state", "log"
-"""Names of the folders within `STORE`."""
+STATE = "state"
+"""Name of the state's folder within `STORE`."""
+LOG = "log"
+"""Name of the log's folder within `STORE`."""
 CRASH_MARKER = "crashed"
 """An empty file next to a store whose process has crashed, so that its state must be verified."""
 KEY_MARKER = "key-"

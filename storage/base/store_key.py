@@ -13,8 +13,10 @@ from trimaran.storage.base.cipher import ID_BYTES, StorageKey
 from trimaran.storage.base.disk import KEY_MARKER, STORE, sync_directory
 from trimaran.storage.base.key_file import StorageKeyError
 
-CONVERTING, REPLACED = "converting", "replaced"
-"""The folder in which a conversion builds the new store, and the old store's name once it has moved in there."""
+CONVERTING = "converting"
+"""The folder in which a conversion builds the new store."""
+REPLACED = "replaced"
+"""The old store's name once it has been moved into that folder."""
 
 
 def store_folder(directory: Path) -> Path:

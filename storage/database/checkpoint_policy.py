@@ -14,8 +14,10 @@ INTERVAL_S = 0.5
 CHANGES = (256, 16_384)
 """Lower and upper bound of the number of changed records that triggers an immediate checkpoint."""
 
-SLOW_S, FAST_S = 0.010, 0.005
-"""A checkpoint slower than `SLOW_S` halves that threshold. One faster than `FAST_S` raises it by an eighth."""
+SLOW_S = 0.010
+"""A checkpoint slower than this halves the threshold of changed records."""
+FAST_S = 0.005
+"""A checkpoint faster than this raises that threshold by an eighth."""
 
 
 class CheckpointPolicy:

@@ -19,8 +19,12 @@ from trimaran.storage.base.cipher import Cipher, id_of
 from trimaran.storage.base.protocols import DamageError
 
 _CRC = struct.Struct("<I")
-_CACHED_RECORDS, _CACHED_BYTES_MAX = 256, 1024
-"""Most records are read several times in a row. The cache is keyed by their stored bytes, so it hides no damage."""
+_CACHED_RECORDS = 256
+"""Number of decrypted records that are cached, because most are read several times in a row. The cache is keyed by
+their stored bytes, so it hides no damage.
+"""
+_CACHED_BYTES_MAX = 1024
+"""Larger records are not cached."""
 
 
 def add_checksum(key: bytes, value: bytes) -> bytes:

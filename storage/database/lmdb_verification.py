@@ -24,7 +24,8 @@ _OVERFLOW_HEADER = struct.Struct("<Q 2x HL")  # page number, flags, number of pa
 _OVERFLOW_PAGE = 4
 _NAMED_TREE = 2
 # Only these bits of the free list's flags describe the tree. The other bits are the flags of the environment.
-_TREE_FLAGS, _INTEGER_KEYS = 0x7E, 0x08
+_TREE_FLAGS = 0x7E
+_INTEGER_KEYS = 0x08
 _PAGE_SIZES = (4096, 8192, 16384, 32768)
 _DEPTH_MAX = 32
 

@@ -259,6 +259,7 @@ class _Migration:
 
     def _copied(self, size: int) -> None:
         """Count copied bytes, and report progress after each GiB."""
-        before, self._done_bytes = self._done_bytes, self._done_bytes + size
+        before = self._done_bytes
+        self._done_bytes += size
         if before >> 30 != self._done_bytes >> 30:
             self._on_progress(self._done_bytes, self._all_bytes)

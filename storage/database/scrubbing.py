@@ -44,8 +44,9 @@ def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[b
 
 def start_check(log: DiskLog, live: CheckpointLiveRanges, pace: Pace) -> BackgroundTask[SpanDigest]:
     """Start verifying the log's files on disk. Damage to dead entries is ignored, as are tolerated findings."""
+    files = log.files
     # Fix the end of the check now, because the newest file keeps growing during the scrub.
-    files, end = log.files, log.written_index + 1
+    end = log.written_index + 1
 
     def work(pause: Pause) -> SpanDigest:
         step = in_steps(pause)

@@ -27,17 +27,23 @@ LOW_SPACE_DIVISOR = 5
 the reserve itself, messages are rejected.
 """
 
-SHARE_SEARCHING, SHARE_RECLAIMING, SHARE_LOW_SPACE = 0.05, 0.2, 0.5
-"""Fraction of a core that compaction may use: while searching for reclaimable space; while it has to keep up with a
-draining backlog; and when space is low. Only CPU time counts, or a busy node would reclaim space minutes late.
+SHARE_SEARCHING = 0.05
+"""Fraction of a core that compaction may use while it searches for reclaimable space. Only CPU time counts, or a busy
+node would reclaim space minutes late.
 """
+SHARE_RECLAIMING = 0.2
+"""The fraction while compaction has to keep up with a draining backlog."""
+SHARE_LOW_SPACE = 0.5
+"""The fraction when space is low."""
 
 BACKOFF_LOW_SPACE_S = 10.0
 """Delay after a sweep that measured every file and found nothing to reclaim, when space is low."""
 
-BACKOFF_S, BACKOFF_FACTOR = 30.0, 4
-"""The same delay when space is not low: at least `BACKOFF_S`, and `BACKOFF_FACTOR` times the sweep's duration.
-Fruitless sweeps then use 1 % of a core whatever the backlog, and none run while no entries are applied.
+BACKOFF_S = 30.0
+"""The minimum of the same delay when space is not low. No further sweep runs while no entries are applied."""
+BACKOFF_FACTOR = 4
+"""The delay is also at least this many times the sweep's duration, so fruitless sweeps use 1 % of a core whatever the
+backlog.
 """
 
 
@@ -45,8 +51,10 @@ THOROUGH_S = 1800.0
 """How long `compact_thoroughly` lasts. Timers delete millions of messages in that time, and 100 GB can be compacted."""
 
 
-RETRY_S, RETRY_MAX_S = 60.0, 3600.0
-"""How long a file is skipped after its compaction has failed. The time doubles with each failure, up to the maximum."""
+RETRY_S = 60.0
+"""How long a file is skipped after its compaction has failed. The time doubles with each failure."""
+RETRY_MAX_S = 3600.0
+"""The longest time for which such a file is skipped."""
 
 
 @dataclass(slots=True)

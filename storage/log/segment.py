@@ -180,11 +180,9 @@ class LogSegment:
             return latest
         if index >= self.end:
             raise DamageError(f"log entry {index} is missing", [index])
+        position = (index - self.first) * ROW_BYTES
         # Read `_rows` only once: a background task may get here while the segment is being completed.
-        position, rows = (
-            (index - self.first) * ROW_BYTES,
-            self._rows,
-        )
+        rows = self._rows
         if rows is None:
             row = read(self._files, self.name, ROW_BYTES, self._position + position, index)
         else:

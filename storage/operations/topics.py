@@ -15,8 +15,10 @@ from trimaran.storage.records import Routed
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
-SCOPE_LABEL, GROUP_SCOPE = "FifoThroughputScope", "MessageGroup"
-"""The label name and value that make a fifo topic deduplicate within each group. Both come from SNS."""
+SCOPE_LABEL = "FifoThroughputScope"
+"""The label that sets the scope of a fifo topic's deduplication. The name comes from SNS."""
+GROUP_SCOPE = "MessageGroup"
+"""The value of that label that makes the topic deduplicate within each group, as in SNS."""
 
 # --- operations -------------------------------------------------------------------------------------------------------
 

@@ -14,8 +14,12 @@ from trimaran.storage.properties import decode_properties
 from trimaran.storage.work.deliveries import fitting
 from trimaran.storage.work.segments import message_sizes
 
-SCAN_MESSAGES_MAX, SCAN_SEGMENTS_MAX, SCAN_BYTES_MAX = 500, 100, 256 * 1024
-"""A scan ends at the first of these limits, so that it blocks the replica for only a millisecond or two."""
+SCAN_MESSAGES_MAX = 500
+"""Maximum messages of one scan. With the next two limits, it blocks the replica for only a millisecond or two."""
+SCAN_SEGMENTS_MAX = 100
+"""Maximum segments of one scan."""
+SCAN_BYTES_MAX = 256 * 1024
+"""A scan ends once it has read this many bytes."""
 AROUND_BYTES = 60
 """The context before and after a match in an excerpt: about one line in total."""
 

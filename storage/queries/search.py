@@ -49,8 +49,10 @@ HELD_MAX = 100
 """Maximum messages returned for a consumer, which may have leased a hundred thousand."""
 KEYED_MAX = 20
 """Maximum messages with the key that are returned from one queue."""
-HOLDER_TIMERS, HOLDER_SEGMENTS = 5000, 1000
-"""Maximum timers and segments that are read to list a queue's lease holders: a few milliseconds."""
+HOLDER_TIMERS = 5000
+"""Maximum timers that are read to list a queue's lease holders: a few milliseconds."""
+HOLDER_SEGMENTS = 1000
+"""Maximum segments that are read for that list."""
 HOLDERS_MAX = 100
 """Maximum lease holders returned: one page."""
 

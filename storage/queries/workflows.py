@@ -36,8 +36,10 @@ from trimaran.storage.work.workflows import (
 
 FAILURES_MAX = 20
 LIST_MAX = 200
-PAGE_NODES_MAX, PAGE_BYTES_MAX = 500, 512 * 1024
-"""A page of a result ends at the first of these limits, so that it takes a few milliseconds."""
+PAGE_NODES_MAX = 500
+"""Maximum nodes that are read for one page of a result, so that it takes a few milliseconds."""
+PAGE_BYTES_MAX = 512 * 1024
+"""A page of a result also ends once it has reached this size."""
 
 
 def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:

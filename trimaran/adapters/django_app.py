@@ -30,8 +30,10 @@ from trimaran.tasks.hooks import Failure
 from trimaran.tasks.signature import CallBody, Signature
 from trimaran.tasks.task import Task
 
-PLAIN, TIMED = "django", "django-with-timeout"
-"""The task names in messages. The second makes the worker use a process that it can kill."""
+PLAIN = "django"
+"""The task name in the messages of Django tasks without a timeout."""
+TIMED = "django-with-timeout"
+"""The task name for those with a timeout, which makes the worker use a process that it can kill."""
 OPTIONS_ATTRIBUTE = "trimaran_options"
 """The attribute of a task's function in which `task_options` stores its arguments."""
 log = logging.getLogger("trimaran")

@@ -24,10 +24,12 @@ from trimaran.storage.base.private_files import ensure_private_folder
 
 RAFT_PORT_OFFSET = 100
 """A node's Raft port is its HTTP port plus this."""
-SHARD_PORT_OFFSET, SHARD_PORTS = 200, 10
-"""The nodes' ports for data shards follow one another from the first HTTP port plus the offset. Their default ports
+SHARD_PORT_OFFSET = 200
+"""The nodes' ports for data shards follow one another from the first HTTP port plus this offset. Their default ports
 would include the other nodes' Raft ports.
 """
+SHARD_PORTS = 10
+"""The number of those ports for each node."""
 SHARDS_MAX = 8
 """Maximum for --shards. Each shard is three more processes, and leaves the nodes a port for a move."""
 READY_S = 60.0

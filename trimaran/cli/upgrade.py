@@ -32,8 +32,10 @@ from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replic
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 
-FIRST_RELEASE, FIRST_LEVEL = "0.1.0", 7
-"""The release and level of a node that reports neither."""
+FIRST_RELEASE = "0.1.0"
+"""The release of a node that does not report one."""
+FIRST_LEVEL = 7
+"""The level of a node that does not report one."""
 
 
 class _Release(TypedDict):

@@ -10,8 +10,10 @@ import msgspec
 from trimaran.client.options import Options, encode_options
 
 T = TypeVar("T")
-CONTENT_TYPE, JSON = "content-type", "application/json"
-"""The message attribute and value that mark a body as JSON when the queue handle has no body type."""
+CONTENT_TYPE = "content-type"
+"""The message attribute that marks a body as JSON when the queue handle has no body type."""
+JSON = "application/json"
+"""The value of that attribute."""
 _MASK = "*" * 10
 """pydantic writes this in place of a secret."""
 _BUILT_INS: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]

@@ -110,7 +110,8 @@ class Nodes:
 
     async def close(self) -> None:
         """Close the connections."""
-        http, self._http, self._tls = self._http, None, None
+        self._tls = None
+        http, self._http = self._http, None
         streams, self._streams = self._streams, None
         if http is not None:
             self._finalizer.detach()
@@ -216,9 +217,10 @@ class Nodes:
         failures: dict[str, str] = {}
         while True:
             url = self.urls[0]
-            attempts = attempts + 1
+            attempts += 1
             if failed is not None:
-                (url, failure), failed = failed, None
+                url, failure = failed
+                failed = None
             else:
                 try:
                     try:

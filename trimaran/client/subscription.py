@@ -26,8 +26,10 @@ STREAM_FIELDS = ("return_after_ms", "silence_ms")
 """The fields of a subscription that a receive does not have."""
 ABSENT_SUFFIX = "-polling"
 """Distinguishes the leases that a consumer takes while it has lost its subscription. No node ends those early."""
-URGENT_RETRY_S, USUAL_RETRY_S = 0.1, 5.0
-"""The interval between attempts to subscribe: while the consumer's leases are at stake, and otherwise."""
+URGENT_RETRY_S = 0.1
+"""The interval between attempts to subscribe while the consumer's leases are at stake."""
+USUAL_RETRY_S = 5.0
+"""The interval between those attempts at other times."""
 
 
 def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -148,7 +150,8 @@ class Subscription(Generic[T]):
         self.credit = 0
         self._queue.client.subscriptions.discard(self)
         if self._carried is not None:
-            (_, acked), self._carried = self._carried, None
+            _, acked = self._carried
+            self._carried = None
             if not acked.done():
                 acked.set_result(None)
 

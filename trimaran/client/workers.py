@@ -10,8 +10,12 @@ from typing import Any
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.subscription import receive_params
 
-RETURN_AFTER_S, RETURN_AFTER_S_MIN, RETURN_AFTER_S_MAX = 3.0, 1.0, 60.0
-"""How long a worker has to reconnect before its jobs go to other workers."""
+RETURN_AFTER_S = 3.0
+"""How long a worker has by default to reconnect before its jobs go to other workers."""
+RETURN_AFTER_S_MIN = 1.0
+"""The shortest such time that can be configured."""
+RETURN_AFTER_S_MAX = 60.0
+"""The longest such time that can be configured."""
 SILENCE_MS_MIN = 75_000
 SILENCE_MS_MAX = 12 * 3600 * 1000
 

@@ -45,8 +45,10 @@ def _address(text: str) -> Address:
         raise ConfigError(str(error)) from None
 
 
-SHARD_PORTS, SHARD_PORTS_MAX = 16, 256
-"""The default and the maximum number of ports for replicas of data shards."""
+SHARD_PORTS = 16
+"""The default number of ports for replicas of data shards."""
+SHARD_PORTS_MAX = 256
+"""The maximum number of those ports."""
 PORT_MAX = 65_535
 _PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 

@@ -16,8 +16,10 @@ from typing import NamedTuple
 
 import structlog
 
-STARTING_INTERVAL_S, INTERVAL_S = 0.1, 1.0
-"""How often a gateway checks the node's state, before and after the node has started."""
+STARTING_INTERVAL_S = 0.1
+"""How often a gateway checks the node's state while the node is starting."""
+INTERVAL_S = 1.0
+"""How often it does so once the node has started."""
 REPORT_BYTES_MAX = 2048
 """Longer reports are cut, because systemd ignores a notification of more than 4 KiB."""
 SEND_TIMEOUT_S = 5.0

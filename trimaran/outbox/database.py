@@ -7,8 +7,10 @@ from typing import Any, Protocol, runtime_checkable
 
 from trimaran.client.errors import TrimaranError
 
-ROWS, CLAIMS = "trimaran_outbox", "trimaran_outbox_claim"
-"""The names of the tables."""
+ROWS = "trimaran_outbox"
+"""The name of the table of messages that wait to be sent."""
+CLAIMS = "trimaran_outbox_claim"
+"""The name of the table of the relays' claims on destinations."""
 DIALECTS = ("postgresql", "sqlite")
 CONNECTION_TIMEOUTS = {
     "connect_timeout": 10,

@@ -31,8 +31,10 @@ RETRY_TIMEOUT_S = 1.0
 """After this time, a relay that reaches no node gives up its claim, because another relay may reach one."""
 LOST_CLAIM_PAUSE_S = 10.0
 """Without this pause, two relays on a slow database would keep taking a claim from each other."""
-TURNS_MAX, FAILING_TURNS_MAX = 16, 4
-"""Concurrent turns. Failing destinations have their own limit, so that their timeouts do not delay the others."""
+TURNS_MAX = 16
+"""Maximum concurrent turns of destinations that are not failing."""
+FAILING_TURNS_MAX = 4
+"""Failing destinations have this limit of their own, so that their timeouts do not delay the others."""
 STOP_TIMEOUT_S = 3.0
 MEASURE_INTERVAL_S = 2.0
 MEASUREMENT_VALID_S = 30.0

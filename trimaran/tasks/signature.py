@@ -25,8 +25,10 @@ if sys.version_info >= (3, 14):
 else:
     _signature = inspect.signature
 
-TYPED, NO_RESULT = "typed result: ", "no result: "
-"""The prefixes of notes that are not simply the result's JSON. No JSON text begins like them."""
+TYPED = "typed result: "
+"""Prefix of a note that holds a result together with the shape of its types. No JSON text begins like it."""
+NO_RESULT = "no result: "
+"""Prefix of a note that says why the result could not be stored. No JSON text begins like it either."""
 
 
 class CallBody(msgspec.Struct, omit_defaults=True):

@@ -32,8 +32,10 @@ BODY_ENCODING = "body_encoding"
 """The attribute that is set to `base64` when SQS cannot carry a body unchanged: binary data, or control characters."""
 
 _LEGAL_BYTES = bytes({*range(256)} - {*range(0x20)} | {0x09, 0x0A, 0x0D})
-_FFFE, _FFFF = b"\xef\xbf\xbe", b"\xef\xbf\xbf"
-"""U+FFFE and U+FFFF, the only characters besides control characters that XML forbids."""
+_FFFE = b"\xef\xbf\xbe"
+"""U+FFFE in UTF-8. It and U+FFFF are the only characters besides control characters that XML forbids."""
+_FFFF = b"\xef\xbf\xbf"
+"""U+FFFF in UTF-8."""
 _ILLEGAL = (
     "Invalid characters found. Valid unicode characters are "
     "#x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"

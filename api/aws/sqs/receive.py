@@ -72,7 +72,8 @@ async def _stored_messages(
     notifications: dict[int, Notification] = {}
     end = 0
     for delivery in outcome.deliveries:
-        about, start, end = delivery.about or _DEFAULT_OPTIONS, end, end + delivery.count
+        about = delivery.about or _DEFAULT_OPTIONS
+        start, end = end, end + delivery.count
         if not about.topic:
             continue
         for index in range(start, end):

@@ -9,8 +9,12 @@ from trimaran.api.responses import ProblemFoundOut
 
 NAMED = 4
 """The number of queues that a folded problem names."""
-HEAD, TAIL, FOLDED_MIN = 3, 4, 3
-"""The number of events that stay visible at each end of a history, and the fewest that are worth folding."""
+HEAD = 3
+"""The number of events that stay visible at the start of a history."""
+TAIL = 4
+"""The number of events that stay visible at its end."""
+FOLDED_MIN = 3
+"""The fewest events that are worth folding."""
 KINDS_MAX = 3
 _TITLES = {
     "queue-waits": ("queues have a backlog", "/console/queues?only=busy&sort=oldest&down=1"),

@@ -238,8 +238,12 @@ class Problems:
         self.worst: list[Finding] = []
         self.counts: Counter[tuple[str, Severity]] = Counter()
         """The number of problems by code and severity."""
-        self.queues, self.stuck, self.backup_status = Queues(), StuckWork(), BackupStatus()
-        """The data that the findings are based on. The metrics export parts of it."""
+        self.queues = Queues()
+        """The queues that the findings are based on."""
+        self.stuck = StuckWork()
+        """The stuck work that the findings are based on. The metrics export it too."""
+        self.backup_status = BackupStatus()
+        """The state of backups that the findings are based on. The metrics export it too."""
         self.push_targets: list[PushTarget] = []
         self.add(found)
 

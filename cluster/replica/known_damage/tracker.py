@@ -34,8 +34,10 @@ DOUBT_S = 3600.0
 STATE_BACKOFF_S = 60.0
 """Minimum time before a replica serves again after a tick has needed a record that is known to be damaged."""
 
-STEP_S, STEP_ENTRIES = 1.0, 100
-"""Interval of the search for damaged messages that have been deleted, and the entries that it examines each time."""
+STEP_S = 1.0
+"""Interval of the search for damaged messages that have been deleted."""
+STEP_ENTRIES = 100
+"""The number of entries that the search examines each time."""
 
 _log = structlog.get_logger()
 

@@ -36,8 +36,10 @@ trimaran encryption status
 ```
 """
 
-FIRST_REPORT_S, POLL_S = 3.0, 0.2
-"""A node that has just become ready takes about a second to report its keys."""
+FIRST_REPORT_S = 3.0
+"""How long to wait for all nodes' keys. A node that has just become ready takes about a second to report them."""
+POLL_S = 0.2
+"""Interval between the requests during that wait."""
 
 encryption = App(name="encryption", help=HELP)
 

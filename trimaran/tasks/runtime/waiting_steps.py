@@ -13,8 +13,10 @@ from trimaran.client.queues import AsyncQueue
 
 WAITING_STEPS_MIN = 10
 """The worker stops fetching from a queue when this many of its steps are waiting, or `concurrency` if that is more."""
-WAITING_STEPS_PER_S, WAITING_STEPS_EXTRA_MAX = 2, 500
-"""That limit grows while steps wait, because the jobs behind them may be the only ones that can free capacity."""
+WAITING_STEPS_PER_S = 2
+"""Growth of that limit while steps wait. The jobs behind them may be the only ones that can free capacity."""
+WAITING_STEPS_EXTRA_MAX = 500
+"""The most by which the limit grows."""
 log = logging.getLogger("trimaran")
 
 

@@ -11,8 +11,10 @@ from trimaran.tasks.signature import CallBody, write_body
 
 ARGUMENT = "$step"
 """The argument that marks a call as a step. Workers of earlier releases reject it, instead of dropping the result."""
-PART_NODES_MAX, PART_BYTES_MAX = 500, 512 * 1024
-"""The size of one request, unless a single step is larger. Proxies commonly allow 1 MiB."""
+PART_NODES_MAX = 500
+"""Maximum nodes in one request."""
+PART_BYTES_MAX = 512 * 1024
+"""Maximum size of one request, unless a single step is larger. Proxies commonly allow 1 MiB."""
 LABEL_BYTES_MAX = 200
 
 Use = Literal["none", "argument", "result"]
@@ -72,7 +74,9 @@ class Plan(msgspec.Struct):
             size = len(msgspec.json.encode(node))
             if nodes and (len(nodes) == PART_NODES_MAX or total + size > PART_BYTES_MAX):
                 yield common | {"first": first, "nodes": nodes}
-                nodes, first, total = [], first + len(nodes), 0
+                first += len(nodes)
+                nodes = []
+                total = 0
             nodes.append(node)
             total += size
         yield common | {"first": first, "nodes": nodes}
