@@ -91,7 +91,7 @@ def approximate_size(size: int) -> str:
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if amount < 1024:
             break
-        amount = amount / 1024
+        amount /= 1024
         unit = larger
     return f"{amount:.0f} {unit}" if unit == "B" or amount >= 10 else f"{amount:.1f} {unit}"
 

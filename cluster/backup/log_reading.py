@@ -42,7 +42,7 @@ def read_to_cut(readers: Readers, tails: Tails) -> None:
         raise NewShardError
     for shard, tail in tails.items():
         reader = readers[shard]
-        feed = readers[shard].feed
+        feed = reader.feed
         # The backup is ahead of the shard, whose disks were rolled back, or which was recovered by force.
         if tail.index > cut[shard]:
             raise LogGapError

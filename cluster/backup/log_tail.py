@@ -33,7 +33,7 @@ class LogTail:
         """Append the next entries, which `calendar` dates."""
         for term, payload in entries:
             self._entries.append((term, payload))
-            self.index = self.index + 1
+            self.index += 1
             self.term = term
             self._bytes = self._bytes + len(payload)
             if payload[0] == ENTRY_KIND:

@@ -202,7 +202,7 @@ class Elections:
         if now_s > self._votes_until_s:
             self._pre_votes = None
             self._votes = set()
-            self._vote_round = self._vote_round + 1
+            self._vote_round += 1
             core.election_deadline_s = now_s + self._timeouts.candidacy_s()
             for name in sorted(self._connected & core.voters):
                 self.send_vote_request(name, message.term, self._journal.last_index, self._journal.last_term)

@@ -75,7 +75,7 @@ class SyncTimes:
             if not self._slow_commits:
                 self._slow_since_s = now_s - commit_s
                 self._fastest_s = inf
-            self._slow_commits = self._slow_commits + 1
+            self._slow_commits += 1
             self._fastest_s = min(self._fastest_s, commit_s)
             if self._slow_commits >= SLOW_COMMITS and now_s - self._slow_since_s >= SLOW_FOR_S:
                 self.slow_s = self._fastest_s

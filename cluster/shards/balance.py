@@ -179,7 +179,7 @@ def _share(total: float, count: int, indivisible: Iterable[float]) -> float:
     for weight in nlargest(count - 1, indivisible):
         if weight > total / count:
             total = total - weight
-            count = count - 1
+            count -= 1
     return total / count
 
 

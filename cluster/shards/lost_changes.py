@@ -65,7 +65,7 @@ class LostChanges:
     async def repair(self) -> None:
         """Take the next step, if one is needed. After a failure, the next call tries again."""
         router = self._router
-        shard_map = self._router.shard_map
+        shard_map = router.shard_map
         reports = {shard: report for shard, each in router.data_shards.items() if (report := each.leader_report())}
         state = shard_map.version, {shard: report.term for shard, report in reports.items()}
         if shard_map.is_busy or state == self._compared or not router.recovery_count(0):

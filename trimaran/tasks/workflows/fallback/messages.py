@@ -151,7 +151,7 @@ def fan_out(start: Start) -> list[Outgoing]:
     """Return the messages that start a group."""
     group = start.group
     workflow_id = start.context.id
-    size = len(start.group.branches)
+    size = len(group.branches)
     slot = Slot(group.queue, group.join_number, CONTINUATION, size)
     continuation = Arrival(workflow_id, slot, None, start.context, group.is_split, group.use)
     messages = [_arrival(continuation, PARK_MIN_S if size else 0)]
