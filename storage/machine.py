@@ -2,7 +2,8 @@
 
 `apply(state, index, entry)` executes every operation of a log entry and returns the outcomes. The same state, index and
 entry produce the same writes and outcomes, byte for byte, on every replica and every `State`. The rules use no I/O, no
-clock and no randomness: the leader stamps the time (`at_ms`), and gateways choose tokens, before the entry is logged.
+clock and no randomness: the leader stamps the time (`at_ms`), and gateways choose tokens, before the entry is
+appended to the Raft log.
 
 The life cycle of a message:
 
@@ -197,7 +198,8 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
 
 def _is_final_refusal(outcome: Outcome) -> bool:
     """Whether this refusal reaches the client. If so, a delayed copy of the operation must not succeed afterwards."""
-    return type(outcome) is Refused and outcome.code != TARGETS_CHANGED  # the leader routes that publish again
+    # `TARGETS_CHANGED` never reaches the client: the leader routes the publish again.
+    return type(outcome) is Refused and outcome.code != TARGETS_CHANGED
 
 
 def _has_effect(outcome: Outcome) -> bool:

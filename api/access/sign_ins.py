@@ -20,8 +20,10 @@ FORGET_S = 60.0
 """Longest time for which failures are counted."""
 REMEMBERED_MAX = 10_000
 """Most addresses and key ids that are tracked. Unauthenticated clients choose them, so they need a bound."""
-DELAY_STEP_S, DELAY_MAX_S = 0.02, 2.0
-"""The delay added for each recent failure from the same address or for the same key, and the longest delay."""
+DELAY_STEP_S = 0.02
+"""The delay added for each recent failure from the same address or for the same key."""
+DELAY_MAX_S = 2.0
+"""The longest delay of a failed sign-in."""
 
 
 class FailedSignIns:
@@ -36,7 +38,7 @@ class FailedSignIns:
         """Count a failed sign-in for this key id, and wait until the response may be sent."""
         address = reservation_of(request).address
         request.app[METER].record_refusal("failed-sign-in")
-        # A client that has swapped its id and its secret presents a valid secret here.
+        # Write only a well-formed id to the log: a client that has swapped its id and its secret sends the secret here.
         self._warning.warn(address=address, key=key_id if has_form_of_id(key_id) else "(not a key id)")
         now_s = time.monotonic()
         if now_s - self._since_s > FORGET_S or len(self._failures) > REMEMBERED_MAX:

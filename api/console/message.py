@@ -23,7 +23,7 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import (
     CompletionOut,
     DeadOut,
-    FateOut,
+    FinalStateOut,
     HistoryOut,
     ListedOut,
     QueueOut,
@@ -125,7 +125,7 @@ async def _ack_note(visit: Visit, queue: str, message_id: str) -> str:
     """Return the note of an acked message, such as the status of a push request, if the visitor may read it."""
     try:
         found = await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id)
-    except Problem:  # it has expired since its history was read
+    except Problem:  # the message's history has expired since it was read
         return ""
     return "" if found is None else found.get("note", "")
 
@@ -166,7 +166,7 @@ def _remaining_ms(until: str) -> int:
     return max(0, milliseconds(until) - int(time() * 1000))
 
 
-def _describe_final_state(fate: FateOut | None) -> str:
+def _describe_final_state(fate: FinalStateOut | None) -> str:
     if fate is None:
         return "The message is no longer in the queue."
     if fate["event"] == "forgotten":
@@ -189,7 +189,7 @@ async def _histories(visit: Visit, queue: str, history: HistoryOut) -> list[tupl
             before = await visit.get(
                 path_of(arrival["queue"], "messages", arrival["message_id"], "history"), returns=HistoryOut
             )
-        except Problem:  # that queue was deleted, or the key does not cover it
+        except Problem:  # the next queue was deleted, or the access key does not cover it
             break
         histories.insert(0, (arrival["queue"], before))
     return histories
@@ -229,7 +229,7 @@ def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None
     return [{"gap": 0, "reason": ""} | event for event in timeline]
 
 
-def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, fate: FateOut | None) -> str:
+def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, fate: FinalStateOut | None) -> str:
     """Return the reason of the latest failure. A dead letter keeps its own after the history has dropped it."""
     recorded = message["dead"] if message is not None and "dead" in message else fate
     reasons = (event["reason"] for event in reversed(timeline) if event["reason"])

@@ -27,8 +27,10 @@ from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.responses import Kind, Result, result_of
 from trimaran.client.transport.resolver import Resolver
 
-RESPONSE_BYTES_MAX, RESPONSE_WAIT_S = 4096, 0.25
-"""A response's body is read only so that the connection can be reused. Beyond these limits, it is closed instead."""
+RESPONSE_BYTES_MAX = 4096
+"""A response's body is read only so that the connection can be reused. At this size, it is closed instead."""
+RESPONSE_WAIT_S = 0.25
+"""How long to wait for a response's body before closing the connection instead."""
 KEEP_ALIVE_S = 1.5
 """Shorter than the idle timeout of common servers, so that none closes a connection just as a request is sent."""
 CONNECT_SHARE = 0.9
@@ -110,7 +112,8 @@ class Sender:
         connector = BoundedConnector(
             limit=0,
             keepalive_timeout=KEEP_ALIVE_S,
-            resolver=Resolver(),  # with a shared pool of threads, a few slow names would delay all others
+            # With asyncio's shared pool of threads, a few slow DNS lookups would delay all others.
+            resolver=Resolver(),
             socket_factory=partial(self._open_socket, scheme),
         )
         session = self._sessions[scheme] = aiohttp.ClientSession(
@@ -133,7 +136,8 @@ async def _discard_body(response: aiohttp.ClientResponse) -> None:
 def _result_of_error(error: Exception, timeout_s: float) -> Result:
     match error:
         case aiohttp.ClientConnectorCertificateError():
-            cause = getattr(error.certificate_error, "verify_message", "").partition(",")[0]  # without the host
+            # The text after the comma names the host, and is left out.
+            cause = getattr(error.certificate_error, "verify_message", "").partition(",")[0]
             return Result(Kind.UNREACHABLE, f"the certificate was rejected: {cause or 'it is invalid'}")
         case aiohttp.ClientSSLError():
             return Result(Kind.UNREACHABLE, "the TLS handshake failed")

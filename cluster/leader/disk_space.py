@@ -102,7 +102,8 @@ class ClusterDiskSpace:
 
     def measured(self, free_bytes: int, now_s: float, size_limit: int | None = None) -> None:
         """Record how many bytes are free for this replica's store. See `Store.size_limit`."""
-        had_space, self.has_local_space = self.has_local_space, free_bytes >= self.reserve_bytes
+        had_space = self.has_local_space
+        self.has_local_space = free_bytes >= self.reserve_bytes
         self.size_limit = size_limit
         if had_space is not self.has_local_space:
             self._since_s = now_s
@@ -147,7 +148,9 @@ class ClusterDiskSpace:
         if self.is_confirmed_full(now_s):
             return False
         peers = self._peers
-        if now_s - self._elected_s < SETTLE_S:  # a full peer may merely have been the first to report
+        # Just after an election, assume that the peers that have not reported yet have space. A full peer may merely
+        # have been the first to report.
+        if now_s - self._elected_s < SETTLE_S:
             peers = dict.fromkeys(self._expected, True) | peers
         spaces = [self.has_local_space, *(peers[name] for name in voters if name in peers)]
         # If no majority is connected, nothing commits anyway, and that must not be reported as a full disk.

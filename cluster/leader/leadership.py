@@ -147,7 +147,7 @@ class Leadership:
             else:
                 self._enqueue(request)
                 if len(request.raw) >= self._tuning.batch_bytes:
-                    self.lingers_until_s = -inf  # large enough for an entry by itself
+                    self.lingers_until_s = -inf  # the request is large enough to fill an entry by itself
 
     def heard_from(self, gateway: object) -> None:
         """Record that a gateway responds, and continue the receives that were suspended while it was silent."""
@@ -286,7 +286,7 @@ class Leadership:
         return chosen
 
     def _has_moved(self, queue: str) -> bool:
-        """Whether another shard serves a queue. Receives from it are logged: only the log can refuse them safely."""
+        """Whether another shard serves a queue. Its receives enter the Raft log: only rules refuse them safely."""
         return self._ownership is not None and not self._ownership.owns(queue)
 
     def applied(self, index: int, term: int, result: EntryResult) -> None:
@@ -311,7 +311,7 @@ class Leadership:
         self._reads.add_all(self.completion_waiters.pop_unless(lambda queue: not self._has_moved(queue)))
 
     def _conclude(self, index: int, term: int, result: EntryResult) -> None:
-        self.receives.applied(result.more_ready)
+        self.receives.recheck_queues(result.more_ready)
         if result.ended and self.completion_waiters:
             self._reads.add_all(self.completion_waiters.pop_completed(result.ended))
         if index not in self._data_entries or self._indexing.is_due:
@@ -402,7 +402,7 @@ class Leadership:
         elif self.receives.may_take(receive) or self.receives.is_remembered(request):
             self._enqueue(request)
         elif receive.filter and self.receives.dispatcher.is_claimed(receive.queue, receive.filter_id):
-            # another receive has claimed the newly indexed messages, but may leave some
+            # Another receive has claimed the newly indexed messages. It may leave some of them, so this receive waits.
             self.receives.park(request, receive)
         else:
             self._outbox.reply(request, self._indexing.empty_outcome(request))

@@ -6,8 +6,8 @@ passing of time.
 
 The receives of a silent gateway (`cluster.presence`) are *suspended*: they leave their lines until it responds again.
 
-The active consumer of a single-active queue stays active for as long as it is subscribed or polls, although it logs
-nothing meanwhile: the leader does not propose the receives of other consumers.
+The active consumer of a single-active queue stays active for as long as it is subscribed or polls, although it adds
+nothing to the Raft log meanwhile: the leader does not propose the receives of other consumers.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from trimaran.storage.queries.queues import Receivable, receivable
 from trimaran.storage.queries.summary import is_key_remembered, is_remembered
 from trimaran.storage.work import activity
 
-LONG_WAIT_MS, GRANULARITY_S = 10_000, 0.1
-"""Waits of at least `LONG_WAIT_MS` are rounded up to a multiple of `GRANULARITY_S`, which adds at most 1 %. Waits that
-end together share a tick and a frame.
-"""
+LONG_WAIT_MS = 10_000
+"""Waits of at least this length are rounded up. Waits that end together share a tick and a frame."""
+GRANULARITY_S = 0.1
+"""The end of a long wait is rounded up to a multiple of this, which adds at most 1 %."""
 QUIET_ENTRIES_MAX = 1000
 """A receive waits beyond `WAIT_MS_MAX` only until the log has grown by this many entries, because the replicas remember
 all later outcomes of its gateway while it waits.
@@ -104,11 +104,12 @@ class Receives:
         if request.gateway in self._responsive:
             return False
         if (suspended := self._suspended.get(request.gateway)) is not None:
-            request.raw = bytes(request.raw)  # do not keep its whole frame in memory
+            # Copy, so that a suspended request does not keep its whole frame in memory.
+            request.raw = bytes(request.raw)
             suspended.append(request)
         return True
 
-    def applied(self, more_ready: set[str]) -> None:
+    def recheck_queues(self, more_ready: set[str]) -> None:
         """Recheck these queues in the next tick, because an applied entry may have made messages available."""
         self._found.clear()
         self._more_ready |= more_ready
@@ -169,7 +170,7 @@ class Receives:
         return True
 
     def _must_log_use(self, request: GatewayRequest, receive: Receive, now_s: float) -> bool:
-        """Whether this receive must be logged to keep an auto-deleting queue alive until its wait ends."""
+        """Whether this receive must enter the Raft log to keep an auto-deleting queue alive until its wait ends."""
         queue = find_queue(self._state, receive.queue)
         if queue is None or not queue.settings.delete_unused_after_ms:
             return False
@@ -188,12 +189,13 @@ class Receives:
         """
         timed_out = list[GatewayRequest]()
         is_idle = dict[str, bool]()
-        step_end_s = floor(now_s + WAIT_MS_MAX / 1000)  # steps that end together share a tick
+        # The end of a step is rounded down to a second, so that many steps end together and share a tick.
+        step_end_s = floor(now_s + WAIT_MS_MAX / 1000)
         for request in self.dispatcher.pop_timed_out(now_s):
             receive = request.receive
             assert receive is not None, "only receives wait"
             end_s = request.arrived_s + receive.wait_ms / 1000
-            # A filter's index is kept alive by new receives.
+            # A receive with a filter does not wait longer, because only new receives keep the filter's index alive.
             is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
             if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
                 if receive.queue not in is_idle:

@@ -1,4 +1,4 @@
-"""The router: computes the target queues of a publish, and writes them into the operation before it is logged.
+"""The router: finds the target queues of a publish, and adds them to the operation before it enters the Raft log.
 
 A publish waits in its topic's line until it has been matched (`cluster.leader.matching`). If a matching subscription
 changes before the publish is applied, the rules refuse the publish and it is routed again.
@@ -82,7 +82,8 @@ class Router:
             raise BadChecksumError
         table = yield from self._table(publish.topic)
         if table is None:
-            return msgspec.structs.replace(publish, targets=[])  # the rules will refuse it: no such topic
+            # The topic does not exist, so the rules will refuse the publish.
+            return msgspec.structs.replace(publish, targets=[])
         targets = yield from table.targets(publish, block, self._matching.budget)
         return msgspec.structs.replace(publish, targets=targets, version=table.version)
 

@@ -10,8 +10,10 @@ from math import inf
 
 SLOW_S = 0.05
 """A commit that takes this long is slow. Even network volumes need only a few milliseconds."""
-SLOW_COMMITS, SLOW_FOR_S = 8, 3.0
-"""A disk is slow once this many consecutive commits of entries, over this long, were all slow."""
+SLOW_COMMITS = 8
+"""A disk is slow once this many consecutive commits of entries were all slow."""
+SLOW_FOR_S = 3.0
+"""The shortest time that those commits must span."""
 SLOW_MEMORY_S = 60.0
 """For how long a disk stays slow without any further commit."""
 SLOWER_FACTOR = 4
@@ -73,7 +75,7 @@ class SyncTimes:
             if not self._slow_commits:
                 self._slow_since_s = now_s - commit_s
                 self._fastest_s = inf
-            self._slow_commits = self._slow_commits + 1
+            self._slow_commits += 1
             self._fastest_s = min(self._fastest_s, commit_s)
             if self._slow_commits >= SLOW_COMMITS and now_s - self._slow_since_s >= SLOW_FOR_S:
                 self.slow_s = self._fastest_s

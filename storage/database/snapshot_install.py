@@ -178,7 +178,7 @@ class DiskSnapshotInstaller:
         if self._descriptor < 0 or self._offset != self._size or not self._trailer.is_valid:
             raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
-            raise ValueError("the snapshot is too old for the received bodies, which omit messages that it needs")
+            raise ValueError("the received message bodies lack some that this snapshot needs; use a newer snapshot")
         self._check_age(applied[0])
         if not (self._log.contains_entry(*applied) or applied[0] <= self.bodies_upto):
             raise ValueError(f"bodies are missing after entry {self.bodies_upto}")
@@ -237,7 +237,8 @@ class DiskSnapshotInstaller:
             if values.key_id != self._state.tables.values.key_id:
                 self._convert(snapshot, path, pause)
             with path.open("rb") as file:
-                os.fsync(file.fileno())  # may be gigabytes, so leave little for `finish` to sync
+                # The file may have gigabytes. Sync it in the background now, so that `finish` has little left to sync.
+                os.fsync(file.fileno())
         except (Error, DamageError, UnusableError) as error:
             raise ValueError(f"the snapshot is damaged or incompatible: {error}") from error
         finally:
@@ -252,7 +253,7 @@ class DiskSnapshotInstaller:
                     raise SnapshotError(f"not enough space to convert a snapshot of {size} bytes: {available} are free")
                 copy_state(txn, snapshot, copy, self._state.tables.values, trimming(path, pause))
             with self._replacing:
-                if path.exists():  # otherwise it has been abandoned
+                if path.exists():  # otherwise the snapshot has been abandoned
                     copy.replace(path)
         except Error as error:
             raise classify_error("the snapshot could not be converted", error) from error

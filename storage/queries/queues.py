@@ -60,7 +60,7 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
     """Estimate the messages that a receive would find, using the filter of `receive` if it has one.
 
     A group counts as one message, its minimum. If the filter has no index yet, or has not been used for a while, the
-    estimate is positive, so that the receive is logged and creates or refreshes the index.
+    estimate is positive, so that the receive enters the Raft log and creates or refreshes the index.
     """
     queue = find_queue(state, name)
     if queue is None or queue.settings.paused:
@@ -171,7 +171,7 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
     """
     prefix = keys.ready_prefix(queue.number)
     start = b""
-    # Level 7 overlooks blocked groups, so that all nodes of a cluster with mixed releases report the same age.
+    # At level 7, blocked groups are left out, so that all nodes of a cluster with mixed releases report the same age.
     oldest_ms, read_bytes = (
         _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= BLOCKED_GROUPS_AGE_LEVEL else (0, 0)
     )

@@ -32,8 +32,10 @@ from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replic
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 
-FIRST_RELEASE, FIRST_LEVEL = "0.1.0", 7
-"""The release and level of a node that reports neither."""
+FIRST_RELEASE = "0.1.0"
+"""The release of a node that does not report one."""
+FIRST_LEVEL = 7
+"""The level of a node that does not report one."""
 
 
 class _Release(TypedDict):
@@ -144,7 +146,8 @@ def reasons_against_stopping(cluster: Status, name: str, needed_index: int | Non
         )
     if needed_index is None or leader_of(cluster, shard) is None:
         return [in_shard(shard, "no leader is known")]
-    # If sends are refused already, a full node is as good as any, and a restart with a higher limit is the remedy.
+    # If so many disks are full that sends are refused already, full nodes count as ready. The remedy is a restart with
+    # a higher limit, which this check must not block.
     if 2 * sum("shortage" in node for node in voters) >= len(voters):
         others = [node | {"trouble": None} if is_ready(node) else node for node in others]
     reasons = [f"{node['name']} {reason}" for node in others if (reason := _not_ready_reason(node, needed_index))]

@@ -110,7 +110,8 @@ class Nodes:
 
     async def close(self) -> None:
         """Close the connections."""
-        http, self._http, self._tls = self._http, None, None
+        self._tls = None
+        http, self._http = self._http, None
         streams, self._streams = self._streams, None
         if http is not None:
             self._finalizer.detach()
@@ -216,9 +217,10 @@ class Nodes:
         failures: dict[str, str] = {}
         while True:
             url = self.urls[0]
-            attempts = attempts + 1
+            attempts += 1
             if failed is not None:
-                (url, failure), failed = failed, None
+                url, failure = failed
+                failed = None
             else:
                 try:
                     try:
@@ -238,9 +240,8 @@ class Nodes:
             if not pause_s:
                 _demote(self.urls, url)
                 pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0)
-            first_failure_s = (
-                first_failure_s or time.monotonic()
-            )  # The retry timeout starts at the first failure, so it excludes long-poll time.
+            # The retry timeout starts at the first failure, so it excludes the wait of a long poll.
+            first_failure_s = first_failure_s or time.monotonic()
             elapsed_s = time.monotonic() - first_failure_s
             has_tried_all = attempts >= len(self.urls) or failure.pause_s
             if (has_tried_all and elapsed_s + pause_s > self.retry_timeout_s) or untrusted >= len(self.urls):

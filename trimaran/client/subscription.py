@@ -26,8 +26,10 @@ STREAM_FIELDS = ("return_after_ms", "silence_ms")
 """The fields of a subscription that a receive does not have."""
 ABSENT_SUFFIX = "-polling"
 """Distinguishes the leases that a consumer takes while it has lost its subscription. No node ends those early."""
-URGENT_RETRY_S, USUAL_RETRY_S = 0.1, 5.0
-"""The interval between attempts to subscribe: while the consumer's leases are at stake, and otherwise."""
+URGENT_RETRY_S = 0.1
+"""The interval between attempts to subscribe while the consumer's leases are at stake."""
+USUAL_RETRY_S = 5.0
+"""The interval between those attempts at other times."""
 
 
 def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -106,7 +108,8 @@ class Subscription(Generic[T]):
         if (task := self._task) is not None:
             task.cancel()
             await asyncio.wait({task})
-            if self._task is task:  # It was cancelled before it started.
+            # The task was cancelled before it started, so it has not reset the subscription itself.
+            if self._task is task:
                 self._reset()
 
     def carry(self, receipts: list[str]) -> asyncio.Future[Response | None]:
@@ -116,7 +119,8 @@ class Subscription(Generic[T]):
         return self._carried[1]
 
     async def _run(self) -> None:
-        wait_s = 0.0  # Older leaders report a missing queue only at the end of a long poll.
+        # The first poll does not wait, because older leaders report a missing queue only at the end of a long poll.
+        wait_s = 0.0
         try:
             while True:
                 if wait_s or not self._stays_subscribed:
@@ -124,7 +128,9 @@ class Subscription(Generic[T]):
                 stream = None if self._carried else await self._queue.client.nodes.stream(is_urgent=self._is_urgent)
                 if stream is not None:
                     await self._follow(stream)
-                    await self._poll(0)  # This finds a working node, or raises the stream's error with its remedy.
+                    # The stream has ended or refused. A poll finds a working node,
+                    # or raises the stream's error with its remedy.
+                    await self._poll(0)
                 if stream is None or stream.is_open:  # An open stream has refused the subscription for now.
                     await self._poll(min(wait_s, URGENT_RETRY_S) if self._is_urgent else wait_s)
                 wait_s = WAIT_S
@@ -144,7 +150,8 @@ class Subscription(Generic[T]):
         self.credit = 0
         self._queue.client.subscriptions.discard(self)
         if self._carried is not None:
-            (_, acked), self._carried = self._carried, None
+            _, acked = self._carried
+            self._carried = None
             if not acked.done():
                 acked.set_result(None)
 

@@ -15,7 +15,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import NoResult, read_body
 from trimaran.tasks.workflows import plan, results
-from trimaran.tasks.workflows.legacy.messages import ARGUMENT, CONTROL_TASK
+from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTROL_TASK
 from trimaran.tasks.workflows.steps import read_call
 
 
@@ -68,7 +68,7 @@ class JobLog:
     async def _job(self, client: AsyncClient, queue: str, message: dict[str, Any]) -> EnqueuedJob | None:
         try:
             body = read_body(message["body"])
-        except msgspec.DecodeError:  # It is not a task call.
+        except msgspec.DecodeError:  # The message is not a task call.
             return None
         if body.task == CONTROL_TASK:
             return None

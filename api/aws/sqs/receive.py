@@ -72,7 +72,8 @@ async def _stored_messages(
     notifications: dict[int, Notification] = {}
     end = 0
     for delivery in outcome.deliveries:
-        about, start, end = delivery.about or _DEFAULT_OPTIONS, end, end + delivery.count
+        about = delivery.about or _DEFAULT_OPTIONS
+        start, end = end, end + delivery.count
         if not about.topic:
             continue
         for index in range(start, end):
@@ -108,7 +109,8 @@ async def _to_sqs_messages(
             system = shared
             if shared and is_fifo(queue):
                 system = shared | {"SequenceNumber": ids.queue_sequence(message_id, delivery.sent_ms)}
-                if "MessageDeduplicationId" not in shared:  # content-based deduplication
+                # A FIFO message that was sent without a deduplication id was deduplicated by its content.
+                if "MessageDeduplicationId" not in shared:
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
             sqs_id = ids.of_delivery(queue, delivery, position)
             messages.append(to_sqs_message(part, sqs_id, receipt(message_id, outcome.token), system, selection))

@@ -11,7 +11,7 @@ from typing import Any
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, NotFound, TooLarge, TrimaranError
 from trimaran.tasks.sending import Producer, transact, within_timeout
-from trimaran.tasks.workflows.legacy.planner import first_message
+from trimaran.tasks.workflows.fallback.planner import first_message
 from trimaran.tasks.workflows.plan import Plan
 
 log = logging.getLogger("trimaran")
@@ -44,7 +44,9 @@ async def _upload_parts(app: Producer, client: AsyncClient, plan: Plan) -> None:
             await within_timeout(app, _upload_part(app, client, plan, part))
         except APIError as rejection:
             _name_step(rejection, part)
-            if stored:  # The earlier parts would hold their quota for ten minutes.
+            # Abandon the upload with a short timeout.
+            # Otherwise the earlier parts would hold their quota for ten minutes.
+            if stored:
                 with suppress(TrimaranError):
                     await within_timeout(app, _upload_part(app, client, plan, stored | {"timeout_ms": 1}))
             raise
