@@ -24,9 +24,12 @@ from benchmarks.sizes.traffic import KIB, MIB, Flow, paced
 from trimaran.cli.loadgen.load import Latency
 from trimaran.cli.terminal.output import print_line, print_table
 
-LATENCY_RATIO_MAX, RESTORE_RATIO_MAX, MEMORY_MIB_MAX = 1.5, 3.0, 300
+LATENCY_RATIO_MAX = 1.5
+RESTORE_RATIO_MAX = 3.0
+MEMORY_MIB_MAX = 300
 SENDS_PER_S = 200
-FILLING_BYTES, FILLING_CONNECTIONS = 120 * KIB, 16
+FILLING_BYTES = 120 * KIB
+FILLING_CONNECTIONS = 16
 
 
 class Usage(NamedTuple):
@@ -79,7 +82,8 @@ async def fill(url: str, size: int, body_bytes: int) -> None:
 
 async def latency_during(flow: Flow, work: Awaitable[object]) -> Latency:
     """Send at a steady rate until `work` is done."""
-    task, took_s = asyncio.ensure_future(work), []
+    task = asyncio.ensure_future(work)
+    took_s = []
     async for _ in paced(SENDS_PER_S):
         took_s.append(await flow.send())
         if task.done():
@@ -89,7 +93,8 @@ async def latency_during(flow: Flow, work: Awaitable[object]) -> Latency:
 
 
 async def measure(directory: Path, size: int, body_bytes: int, baseline_s: float) -> bool:
-    stored, restored = directory / "backups", directory / "restored"
+    stored = directory / "backups"
+    restored = directory / "restored"
     destination = (stored, "--key", directory / "backup.key")
     backup("key", destination[-1])
     async with BenchCluster(directory) as cluster:

@@ -46,8 +46,10 @@ PAGES = (
     "/search?text=order-7",
     "/cluster",
 )
-SEND_EVERY_S, PAGE_EVERY_S = 0.005, 0.5
-BATCH, CONNECTIONS = 1000, 32
+SEND_EVERY_S = 0.005
+PAGE_EVERY_S = 0.5
+BATCH = 1000
+CONNECTIONS = 32
 MESSAGE = {"body": "x" * 100}
 
 
@@ -58,7 +60,8 @@ async def call(http: ClientSession, method: str, path: str, document: Any = None
 
 async def fill(http: ClientSession, queues: int, messages: int) -> None:
     """Create the queues and send the messages."""
-    numbers, each = iter(range(queues)), messages // 2 // queues
+    numbers = iter(range(queues))
+    each = messages // 2 // queues
 
     async def work() -> None:
         for number in numbers:
@@ -72,12 +75,14 @@ async def fill(http: ClientSession, queues: int, messages: int) -> None:
 
 async def write_synthetic_history(http: ClientSession, path: Path) -> None:
     """Replace a node's flow history with a synthetic one in which all queues are busy."""
-    series, after = [ALL_QUEUES], ""
+    series = [ALL_QUEUES]
+    after = ""
     while page := (await call(http, "GET", f"?after={after}"))["queues"]:
         for queue in page:
             after = queue["queue"]
             series.append(series_of(QueueInfo(after, QueueSettings(), milliseconds(queue["created"]), 0, 0, 0, 0)))
-    history, now_s = FlowHistory(path.with_suffix(".new")), int(time.time())
+    history = FlowHistory(path.with_suffix(".new"))
+    now_s = int(time.time())
     for at_s in sorted({at_s for step_s, kept_s in TIERS.items() for at_s in range(now_s - kept_s, now_s, step_s)}):
         busy = series if at_s >= now_s - RECENT_S else series[: 1 + PAGE]
         await history.add(at_s, 1000 * STEP_S, dict.fromkeys(busy, (1000, 1000, 1000, 1000)))
@@ -91,7 +96,8 @@ async def measure(http: ClientSession, rounds: int) -> None:
     """
     took_ms: dict[str, list[float]] = defaultdict(list)
     sizes: dict[str, str] = {}
-    pages, files_bytes = itertools.cycle(PAGES), sum((DIRECTORY / name).stat().st_size for name in FILES)
+    pages = itertools.cycle(PAGES)
+    files_bytes = sum((DIRECTORY / name).stat().st_size for name in FILES)
 
     async def send(name: str) -> None:
         began_s = time.perf_counter()
@@ -99,7 +105,8 @@ async def measure(http: ClientSession, rounds: int) -> None:
         took_ms[name].append(1000 * (time.perf_counter() - began_s))
 
     async def browse() -> None:
-        path, began_s = f"/console{next(pages)}", time.perf_counter()
+        path = f"/console{next(pages)}"
+        began_s = time.perf_counter()
         async with http.get(path) as response:
             sizes[path] = f"{(len(await response.read()) + files_bytes) / 1000:.0f}"
         for name in (path, "all pages"):

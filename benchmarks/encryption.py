@@ -39,7 +39,8 @@ async def rate(cluster: Cluster, load: dict[str, int], workload: str = "backlog"
 
 
 async def compare(plain: Cluster, encrypted: Cluster, name: str, rounds: int) -> bool:
-    (ratio_min, load), rates = LOADS[name], {plain: [], encrypted: []}
+    (ratio_min, load) = LOADS[name]
+    rates = {plain: [], encrypted: []}
     for number in range(rounds + 1):
         for cluster in (plain, encrypted) if number % 2 else (encrypted, plain):
             rates[cluster].append(await rate(cluster, load))

@@ -59,7 +59,8 @@ async def reconnect(url: str, sends: int) -> None:
 
 def measure(node: LocalNode, scale: float) -> dict[str, float]:
     """Return the sends per second and the gateway's CPU microseconds per send, for each load."""
-    client, found = Client(node.url), dict[str, float]()
+    client = Client(node.url)
+    found = dict[str, float]()
     until_s = time.monotonic() + READY_TIMEOUT_S
     while True:
         try:
@@ -78,7 +79,8 @@ def measure(node: LocalNode, scale: float) -> dict[str, float]:
         ),
     }
     for name, (sends, load) in loads.items():
-        before_s, began_s = gateway_cpu_s(node), time.monotonic()
+        before_s = gateway_cpu_s(node)
+        began_s = time.monotonic()
         load()
         found[f"{name}: sends/s"] = sends / (time.monotonic() - began_s)
         found[f"{name}: gateway CPU µs per send"] = 1e6 * (gateway_cpu_s(node) - before_s) / sends

@@ -56,7 +56,9 @@ CONNECTIONS = 64
 ROUNDS = {"gateway": (5, 25), "stream": (5, 25), "rules": (20, 70), "disk": (20, 70)}
 """The number of rounds in the short and the long run."""
 BODY = 1024
-TOKEN, MESSAGE_ID, NOW_MS = 1 << 61, 12345, 1_700_000_000_000
+TOKEN = 1 << 61
+MESSAGE_ID = 12345
+NOW_MS = 1_700_000_000_000
 OUTCOMES: dict[type[Operation], Outcome] = {
     Send: Sent(MESSAGE_ID, 1, NOW_MS),
     Receive: Received(TOKEN, NOW_MS, [Delivery(MESSAGE_ID, 1, 1, NOW_MS)]),
@@ -156,7 +158,8 @@ async def run_stream(credit: int, rounds: int) -> None:
     time_slices.SLICE_S = streams.CHECK_S = 10**6  # otherwise the count would depend on how fast the machine is
     server = HttpServer(cast(ShardRouter, _BackloggedCluster()), HttpSettings())
     await server._runner.setup()
-    accept, responded = cast(GuardedServer, server._runner.server), asyncio.Semaphore(0)
+    accept = cast(GuardedServer, server._runner.server)
+    responded = asyncio.Semaphore(0)
     connections = [accept() for _ in range(CONNECTIONS // credit)]
     receipts = {"receipts": [f"1{TOKEN:016x}{MESSAGE_ID + at:x}" for at in range(credit)]}
     subscribe = masked(BINARY, msgspec.msgpack.encode([["subscribe", 1, "orders", {"credit": credit}]]))
@@ -199,7 +202,9 @@ async def run_gateway(kind: str, rounds: int) -> None:
 def run_state_machine(batch: int, singles: int, rounds: int, disk: DiskStore | None = None) -> None:
     """Apply a send entry, a receive entry and an ack entry, `rounds` times."""
     gc.disable()  # a full collection in only the longer run would add a tenth to the result
-    store, seq, now_ms = disk or MemoryStore(), 0, NOW_MS
+    store = disk or MemoryStore()
+    seq = 0
+    now_ms = NOW_MS
     block = encode_block([(b"x" * BODY, b"")] * batch)
 
     def apply(operations: list[Operation], blocks: bytes = b"") -> machine.EntryResult:

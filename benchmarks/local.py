@@ -41,7 +41,8 @@ class Node:
     """A `trimaran serve` process started by this benchmark."""
 
     def __init__(self, name: str, data: Path, http: int, raft: int, peers: str) -> None:
-        self.name, self.url = name, f"http://127.0.0.1:{http}"
+        self.name = name
+        self.url = f"http://127.0.0.1:{http}"
         self._argv = [
             *(sys.executable, "-m", "trimaran.cli.main", "serve", "--node", name, "--data", str(data / name)),
             *("--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}", "--peers", peers),

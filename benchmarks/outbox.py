@@ -21,9 +21,11 @@ from tests.outbox.postgres import Postgres
 from tests.outbox.shop import TRIMARAN, Shop, started
 from trimaran import AsyncClient, AsyncQueue
 
-RATIO_MIN, MEMORY_MIB_MAX = 0.5, 150
+RATIO_MIN = 0.5
+MEMORY_MIB_MAX = 150
 BATCH = 1000
-POLL_S, STALL_S = 0.1, 60.0
+POLL_S = 0.1
+STALL_S = 60.0
 
 
 async def plain_s(queue: AsyncQueue[object], body: object, count: int) -> float:
@@ -35,10 +37,12 @@ async def plain_s(queue: AsyncQueue[object], body: object, count: int) -> float:
 
 async def until_stored(queue: AsyncQueue[object], count: int) -> tuple[int, float]:
     """Wait until the queue has at least `count` messages. Returns their number and the time."""
-    previous, changed_s = 0, time.monotonic()
+    previous = 0
+    changed_s = time.monotonic()
     while (ready := (await queue.info())["ready"]) < count:
         if ready > previous:
-            previous, changed_s = ready, time.monotonic()
+            previous = ready
+            changed_s = time.monotonic()
         elif time.monotonic() > changed_s + STALL_S:
             raise SystemExit(f"the relay has stopped after {ready:,} rows")
         await asyncio.sleep(POLL_S)
@@ -54,7 +58,8 @@ async def measure(shop: Shop, rows: int, body: object) -> bool:
     )
     shop.sql("CHECKPOINT")
     async with nodes.started() as cluster, AsyncClient(url := await nodes.leader_url(cluster)) as client:
-        orders, plain = await client.queue("orders").create(), await client.queue("plain").create()
+        orders = await client.queue("orders").create()
+        plain = await client.queue("plain").create()
         sending_s = await plain_s(plain, body, rows // 2)
         with started(*TRIMARAN, "outbox", "relay", "--database", shop.url, "--url", url) as relay:
             first, began_s = await until_stored(orders, 1)
@@ -63,7 +68,8 @@ async def measure(shop: Shop, rows: int, body: object) -> bool:
             memory_mib = peak_mib(relay.pid)
         sending_s += await plain_s(plain, body, rows - rows // 2)
         stored = (await orders.info())["ready"]
-    relayed_per_s, plain_per_s = (rows - first) / (ended_s - began_s), rows / sending_s
+    relayed_per_s = (rows - first) / (ended_s - began_s)
+    plain_per_s = rows / sending_s
     ratio = relayed_per_s / plain_per_s
     print(f"{stored:,} of {rows:,} rows arrived, with bodies of {len(json.dumps(body))} bytes")
     print(f"relay {relayed_per_s:,.0f}/s, plain sends {plain_per_s:,.0f}/s: {ratio:.2f} (target: at least {RATIO_MIN})")

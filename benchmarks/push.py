@@ -26,8 +26,10 @@ from benchmarks.sizes import nodes
 from tests.processes.nodes import Cluster, eventually
 from trimaran.cluster.runtime.process import raise_descriptor_limit
 
-RATIO_MIN, MEMORY_MIB_MAX = 0.5, 200
-MESSAGES, BODY = 10_000, "x" * 1024
+RATIO_MIN = 0.5
+MEMORY_MIB_MAX = 200
+MESSAGES = 10_000
+BODY = "x" * 1024
 LOAD_TIMEOUT_S = 1800
 LOADS = {"20 messages of 1 KiB": [BODY] * 20, "one message of 1 MiB": [BODY * 1024]}
 
@@ -70,7 +72,8 @@ async def client_rate(url: str, concurrency: int) -> float:
             async with http.post(f"{url}/fast", data=body) as response:
                 assert response.status == 204
 
-    bodies, began_s = iter([BODY.encode()] * MESSAGES), time.monotonic()
+    bodies = iter([BODY.encode()] * MESSAGES)
+    began_s = time.monotonic()
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
         await asyncio.gather(*(post_all(http) for _ in range(concurrency)))
     await wait_for_posts(url, MESSAGES)

@@ -8,7 +8,8 @@ _LOOP, _LOOP_S = 200_000, 0.0095
 
 def slowness() -> float:
     """Return how many times slower than the reference machine this one runs the loop now, but at least 1."""
-    begun_s, total = time.thread_time(), 0
+    begun_s = time.thread_time()
+    total = 0
     for number in range(_LOOP):
         total += number % 7
     return max(1.0, (time.thread_time() - begun_s) / _LOOP_S)

@@ -41,13 +41,17 @@ def application(url: str) -> App:
 
 
 def produce(url: str, size: int) -> tuple[str, dict[str, float]]:
-    app, before_mib, began_s = application(url), peak_mib(os.getpid()), time.monotonic()
+    app = application(url)
+    before_mib = peak_mib(os.getpid())
+    began_s = time.monotonic()
     job = app.group(map(app.tasks["member"].bind, range(size))).then(app.tasks["callback"]).enqueue()
     return job.id, {"enqueue, s": time.monotonic() - began_s, "producer, MiB": peak_mib(os.getpid()) - before_mib}
 
 
 def work(url: str, size: int, workflow_id: str) -> dict[str, float]:
-    app, before_mib, began_s = application(url), peak_mib(os.getpid()), time.monotonic()
+    app = application(url)
+    before_mib = peak_mib(os.getpid())
+    began_s = time.monotonic()
 
     async def run() -> None:
         worker = Worker(app, concurrency=100)
@@ -76,7 +80,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--members", type=int, nargs="+", default=[10_000, 100_000])
     sizes = parser.parse_args().members
-    runs, growths = [asyncio.run(measure(size)) for size in sizes], []
+    runs = [asyncio.run(measure(size)) for size in sizes]
+    growths = []
     print(f"{'members':28}", *(f"{size:10,}" for size in sizes), " growth for each member")
     for name, first in runs[0].items():
         basis = max(first, MEMORY_MIB_MIN) if name.endswith("MiB") else first

@@ -325,8 +325,8 @@ class Gateways:
         if last is None or (report.leader, report.term, report.serving) != (last.leader, last.term, last.serving):
             _log.info("leader", leader=report.leader, term=report.term, serving=report.serving)
             if last is not None and last.serving and not report.serving:
-                # This replica has stopped leading. The objects of its term are garbage now,
-                # and a collection delays no client.
+                # This replica has stopped leading. The objects of its term are garbage now, and a collection delays no
+                # client.
                 garbage_collection.unfreeze()
         self._last = report
         self._last_s = now_s

@@ -73,7 +73,8 @@ async def wait_for(queue: AsyncQueue[Order], minimum: int) -> int:
 
 async def run(count: int) -> tuple[Shop, Counter[str]]:
     """Run `count` orders through the saga. Returns the shop, and the numbers of dead-lettered and ended orders."""
-    shop, seen = Shop(), Counter[str]()
+    shop = Shop()
+    seen = Counter[str]()
     services = {
         "saga-orders": shop.reserve,
         "saga-payments": shop.pay,

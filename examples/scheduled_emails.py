@@ -59,7 +59,8 @@ def subscribe(client: Client, mails: Queue[Mail], reader: str, cron: str, time_z
 def send(message: Message[Mail], outbox: Outbox) -> None:
     """Send one email. A crash before the ack causes a redelivery, which the outbox deduplicates."""
     with message:
-        schedule, occurrence = message.raw.get("schedule"), message.raw.get("occurrence")
+        schedule = message.raw.get("schedule")
+        occurrence = message.raw.get("occurrence")
         outbox.send(f"{schedule} {occurrence}" if schedule else str(message.id), message.body)
 
 

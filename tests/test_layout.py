@@ -215,6 +215,28 @@ def test_levels_are_compared_with_named_constants() -> None:
     assert not [name_of(path) for path in files if number.search(path.read_text())]
 
 
+def is_swap(names: ast.Tuple, values: ast.Tuple) -> bool:
+    """Whether an assignment of two names reads the old value of one of them, as in `taken, self.all = self.all, []`."""
+    read = {ast.unparse(part) for part in ast.walk(values) if isinstance(part, ast.Name | ast.Attribute)}
+    return len(names.elts) == 2 and any(ast.unparse(name) in read for name in names.elts)
+
+
+def test_each_line_has_one_assignment() -> None:
+    """The exceptions are a swap, and a pair of constants such as a minimum and a maximum."""
+    sources = {*SOURCES, *(ROOT / "trimaran").rglob("*.py")}
+    crowded = [
+        f"{name_of(path)}:{node.lineno}"
+        for path in sources
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.Assign)
+        and isinstance(names := node.targets[0], ast.Tuple)
+        and isinstance(node.value, ast.Tuple)
+        and not is_swap(names, node.value)
+        and not (len(names.elts) == 2 and ast.unparse(names).isupper())
+    ]
+    assert not crowded, "write one assignment on each line"
+
+
 def test_nothing_is_unpickled() -> None:
     assert not [path for path in SOURCES if {"pickle", "marshal", "shelve"} & tops(path)]
 

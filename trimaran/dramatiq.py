@@ -177,8 +177,8 @@ class _Consumer(Consumer):
                     await self._intake.refill()
                     await asyncio.sleep(ACK_INTERVAL_S)
             finally:
-                # A thread that still saw True has appended its message without waking the loop,
-                # so the outer loop checks again.
+                # A thread that still saw True has appended its message without waking the loop, so the outer loop
+                # checks again.
                 self._is_acking = False
 
     async def _ack_finished(self) -> None:

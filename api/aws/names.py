@@ -96,7 +96,7 @@ class Location(NamedTuple):
         if not resource:
             return self
         if resource.startswith("arn:"):
-            _, _, _, region, account, *_ = *resource.split(":"), "", "", "", ""
+            region, account = f"{resource}::::".split(":")[3:5]  # the added colons pad an incomplete ARN
         else:
             region = ""
             account = resource.rstrip("/").rpartition("/")[0].rpartition("/")[2]

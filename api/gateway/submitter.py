@@ -130,8 +130,8 @@ class Submitter:
             if client.shard_0.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
                 digests = await choose_digests(client, digests, old, self._timeout_ms)
             operation = Keyed(*digests, operation, owner)  # type: ignore[arg-type]  # only commands have keys
-        # The key's use is recorded for each operation,
-        # because the hot path and streams skip authentication after their first request.
+        # The key's use is recorded for each operation, because the hot path and streams skip authentication after their
+        # first request.
         if grant.key is not None:
             self._keys.uses.note(grant.key.id)
         submitted_s = time.time() if type(plain) is Receive else None

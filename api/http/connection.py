@@ -88,7 +88,8 @@ class Connection(RequestHandler):
         address = limited_address(peername)
         problem = self._server.admit(address)
         if problem is not None:
-            stream = cast(asyncio.Transport, transport)  # uvloop's transport does not inherit from it
+            # The cast is needed because uvloop's transports do not inherit from `asyncio.Transport`.
+            stream = cast(asyncio.Transport, transport)
             stream.write(raw_error(problem))
             stream.close()
             return

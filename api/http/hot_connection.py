@@ -79,7 +79,8 @@ class HotConnection(Connection):
         transport = cast(asyncio.Transport, self.transport)
         if self._reserve_unread(len(self._pending_data)):
             transport.pause_reading()
-        else:  # the client would mistake an error for the response to the in-flight request, which may take effect
+        else:
+            # Send no error: the client would take it for the response to the request in flight, which may take effect.
             self._server.meter.record_refusal(self.reservation.refusal().slug)
             transport.abort()
 
@@ -154,7 +155,7 @@ class HotConnection(Connection):
             if is_lost or not sent.keep_alive:
                 self.force_close()
         except asyncio.CancelledError:
-            return  # as in `serve_alone`
+            return  # the connection is lost, as in `serve_alone`
         except Exception as error:
             self._close_after(error)
         self._leave_hot_path()

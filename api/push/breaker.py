@@ -72,8 +72,8 @@ class Breaker:
             return kind is Kind.DELIVERED
         self.reason = "" if kind is Kind.DELIVERED else result.reason
         if result.pause_ms:
-            # Requests that were in flight together count as one failure:
-            # only the response that begins a pause is counted.
+            # Requests that were in flight together count as one failure: only the response that begins a pause is
+            # counted.
             self._failures += now_s >= self.paused_until_s
             self.paused_until_s = max(self.paused_until_s, now_s + result.pause_ms / 1000)
             return False

@@ -127,7 +127,8 @@ class Channel(asyncio.Protocol, ABC):
             self._reader.buffer += data
             self._read()
         elif data[0] & 0x0F == CLOSE and len(data) > 1 and len(data) == 6 + (data[1] & 0x7F):
-            self._transport.close()  # the response to our close frame; in any other case `_timer` ends the wait
+            # The client has responded to this node's close frame. In any other case, `_timer` ends the wait.
+            self._transport.close()
 
     def suspend(self, *, is_suspended: bool) -> None:
         """Stop or continue handling input."""
@@ -328,7 +329,8 @@ class Channel(asyncio.Protocol, ABC):
                 detail = f"The client did not read for {self._unread_ms} ms."
                 self.close(CloseCode.NOT_READING, violation(CloseCode.NOT_READING, detail).problem)
                 return
-            self.heard_s = time.monotonic()  # it cannot respond to a ping that is behind the unsent output
+            # The client cannot respond to a ping that is behind unsent output, so its reading counts as a response.
+            self.heard_s = time.monotonic()
         self._set_timer(self._unread_ms / 1000, lambda: self._check_progress(sent))
 
     def resume_writing(self) -> None:

@@ -137,7 +137,7 @@ class Departures:
         for _ in range(SCANS_MAX):
             query = FindAbandonedLeases(queue, _undecided(batch), start)
             found = (await client.submit(query, timeout_ms=TIMEOUT_MS)).outcome
-            if not isinstance(found, AbandonedLeases):  # refused: no queue, or a low level
+            if not isinstance(found, AbandonedLeases):  # the queue is missing, or the level is too low
                 return _decide(batch, is_gone=False)
             _decide({name: batch[name] for name in found.present}, is_gone=False)
             for first in range(0, len(found.claims), SPANS_MAX):

@@ -63,7 +63,8 @@ class PausedPools:
                 pool.verify(found)
             period_s = found.settings.delete_unused_after_ms / 1000 if isinstance(found, QueueInfo) else 0
             if period_s and now_s - visits.used_s >= period_s / USES_PER_PERIOD:
-                await self._client.submit(Extend(queue, [], 0), timeout_ms=self._timeout_ms)  # counts as a use
+                # An empty extension counts as a use of the queue.
+                await self._client.submit(Extend(queue, [], 0), timeout_ms=self._timeout_ms)
                 visits.used_s = now_s
             interval_s = min(VISIT_S, period_s / USES_PER_PERIOD or VISIT_S)
         visits.next_s = now_s + interval_s

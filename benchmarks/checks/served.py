@@ -35,7 +35,9 @@ class Served:
     """The gateway process and its address."""
 
     def __init__(self, process: subprocess.Popen[bytes], port: int) -> None:
-        self._process, self.pid, self.port = process, process.pid, port
+        self._process = process
+        self.pid = process.pid
+        self.port = port
         self.url = f"http://127.0.0.1:{port}"
 
     def longest_hold_s(self) -> float:
@@ -80,7 +82,8 @@ async def _watch() -> None:
     while True:
         await asyncio.sleep(POLL_S)
         now_s = time.thread_time()
-        longest_s, before_s = max(longest_s, now_s - before_s), now_s
+        longest_s = max(longest_s, now_s - before_s)
+        before_s = now_s
 
 
 async def _serve(keys: dict[str, tuple[str, str]], settings: dict[str, object]) -> None:

@@ -72,7 +72,8 @@ def test_store_does_not_keep_read_pages_resident(tmp_path: Path, monkeypatch: py
             store.put(b"%d" % number, bytes(MIB))
     store.close()
     store = opened(tmp_path)
-    before, highest = memory("self", "RssFile", "RssShmem"), 0
+    before = memory("self", "RssFile", "RssShmem")
+    highest = 0
     for number in range(48):
         with tick(store):
             assert store.get(b"%d" % number) == bytes(MIB)

@@ -43,7 +43,8 @@ async def test_delay_ends_on_time_while_200_000_timers_are_due_in_another_queue(
         await send_timers(cluster, "busy", TIMERS, due_s)
         assert time.time() < due_s, "sending took too long: run this on a quiet machine"
 
-        idle, loaded = [], []
+        idle = []
+        loaded = []
         while time.time() < due_s - PROBE_DELAY_MS / 1000:
             idle.append(await lateness_s(cluster))
         while (await cluster.counts("n1", "busy"))["delayed"]:

@@ -27,7 +27,8 @@ from trimaran.cli.terminal.output import print_line, print_table
 
 QUEUES = 18
 """A multiple of every number of nodes and shards, so that an even spread is possible."""
-BACKLOG_BODY_BYTES, BACKLOG_BATCH = 64 * KIB, 16
+BACKLOG_BODY_BYTES = 64 * KIB
+BACKLOG_BATCH = 16
 FLAGS = (*LONG_TIMEOUTS, "--scrub-interval-ms", "0")
 """The daily scrub would otherwise run during the measurement, because every store is new."""
 
@@ -79,7 +80,9 @@ async def measure(case: Case, options: argparse.Namespace, directory: Path) -> R
         # `balance` deals equal families out in turn. This order gives every node clients of every shard.
         urls = [node.url for node in cluster.nodes.values()]
         flows = [Flow(urls[number * len(urls) // QUEUES], f"q{number:02}-work") for number in range(QUEUES)]
-        batch, seconds, rounds = options.batch, options.seconds, range(options.rounds)
+        batch = options.batch
+        seconds = options.seconds
+        rounds = range(options.rounds)
         await busiest_node_share(cluster, flows, batch, options.rate, 3)  # warm up
         shares = [await busiest_node_share(cluster, flows, batch, options.rate, seconds) for _ in rounds]
         try:
@@ -93,7 +96,9 @@ async def measure(case: Case, options: argparse.Namespace, directory: Path) -> R
 
 def report(cases: list[Case], results: list[Result]) -> bool:
     """Print the results, and return whether all targets are met."""
-    base, rows, is_met = results[0], [], True
+    base = results[0]
+    rows = []
+    is_met = True
     for case, result in zip(cases, results, strict=True):
         factors = [base.stored_bytes / result.stored_bytes, base.core_share / result.core_share]
         cells = [f"{result.stored_bytes / MIB:,.0f} MiB", f"{100 * result.core_share:.1f} %"]
@@ -119,7 +124,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--no-control", action="store_true")
     options = parser.parse_args()
-    cases, results = list(CASES[:-1] if options.no_control else CASES), []
+    cases = list(CASES[:-1] if options.no_control else CASES)
+    results = []
     for case in cases:
         print_line(f"{case.nodes} nodes, {case.shards} shards …")
         with tempfile.TemporaryDirectory(prefix="trimaran-scale-") as directory:

@@ -40,11 +40,13 @@ def _disk_bytes(directory: Path) -> int:
 
 async def fullest_node_bytes(cluster: Cluster, settled_s: float) -> int:
     """Return the disk use of the fullest node, once the total has not fallen for `settled_s`."""
-    lowest, since_s = None, time.monotonic()
+    lowest = None
+    since_s = time.monotonic()
     while time.monotonic() - since_s < settled_s:
         sizes = [_disk_bytes(node.directory) for node in cluster.nodes.values()]
         if lowest is None or sum(sizes) < 0.99 * lowest:
-            lowest, since_s = sum(sizes), time.monotonic()
+            lowest = sum(sizes)
+            since_s = time.monotonic()
         await asyncio.sleep(1)
     return max(sizes)
 
@@ -78,7 +80,8 @@ async def limited_throughput(
     with ExitStack() as limits:
         for node in cluster.nodes.values():
             limits.enter_context(limited(node.name, _pids(node), share))
-        began_s, acked = time.monotonic(), sum(flow.acked for flow in flows)
+        began_s = time.monotonic()
+        acked = sum(flow.acked for flow in flows)
 
         async def run(flow: Flow) -> None:
             while time.monotonic() - began_s < seconds:

@@ -12,7 +12,8 @@ from trimaran.cli.terminal.output import print_line, print_table
 
 BATCH = 1_000
 """The number of 1 KiB messages in a measured send."""
-TURNS, BATCHES_PER_TURN = 20, 5
+TURNS = 20
+BATCHES_PER_TURN = 5
 FILLING_BYTES, FILLING_CONNECTIONS = 120 * KIB, 16
 """Many concurrent large messages are the fastest way to build a large backlog."""
 

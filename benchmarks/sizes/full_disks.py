@@ -74,7 +74,8 @@ async def run(seeds: int = 20, first_seed: int = 0, disk_mib: int = 320, file_sy
     if (why := obstacle()) is not None:
         raise BenchError(why)
     with tempfile.TemporaryDirectory(prefix="trimaran-sizes-") as directory, ExitStack() as stack:
-        cluster, disks = BenchCluster(Path(directory)), []
+        cluster = BenchCluster(Path(directory))
+        disks = []
         for node in cluster.nodes.values():
             disks.append(Disk(node.directory, disk_mib * MIB, file_system))
             stack.callback(disks[-1].destroy)

@@ -16,14 +16,16 @@ from trimaran.cli.terminal.output import print_line, print_table
 WAIT_S = 20
 CONNECT_BATCH = 150
 """The number of connections opened and confirmed at a time, because the listen backlog is short."""
-WAKE_UPS, WAKE_UPS_PER_S = 300, 20
+WAKE_UPS = 300
+WAKE_UPS_PER_S = 20
 
 
 class Consumers:
     """Long polls on a cluster. Each is repeated as soon as it returns."""
 
     def __init__(self, cluster: Cluster, group: asyncio.TaskGroup) -> None:
-        self.cluster, self._group = cluster, group
+        self.cluster = cluster
+        self._group = group
         self._urls = [node.url for node in cluster.nodes.values()]
         self._arrivals: asyncio.Queue[float] = asyncio.Queue()
         self._producers: list[Flow] = []
@@ -71,7 +73,8 @@ async def run(polls: int = 9_000, queues: int = 100) -> None:
             took_s[both[number % 2]].append(await both[number % 2].wake_up(number // 2))
         rows = []
         for each in both:
-            took, waiting = Latency.of(took_s[each]), round(await greatest(each.cluster, "waiting_receives"))
+            took = Latency.of(took_s[each])
+            waiting = round(await greatest(each.cluster, "waiting_receives"))
             rows.append((waiting, *(f"{one:.1f}" for one in (took.p50_ms, took.p99_ms, took.max_ms))))
         columns = ("waiting", "wake-up p50 ms", "p99 ms", "max ms")
         print_table(columns, rows, numbers=columns)

@@ -28,8 +28,10 @@ from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.settings import QueueSettings
 
 BATCH = 1_000
-TURNS, BATCHES_PER_TURN = 20, 25
-FILLING_BYTES, FILLING_BATCH = 64 * KIB, 16
+TURNS = 20
+BATCHES_PER_TURN = 25
+FILLING_BYTES = 64 * KIB
+FILLING_BATCH = 16
 BYTES_MAX = 1024 * GIB
 
 
@@ -61,7 +63,8 @@ def _measure(stores: dict[str, DiskStore]) -> None:
     used_s: dict[str, list[float]] = defaultdict(list)
     for name in TURNS * list(stores):
         for _ in range(BATCHES_PER_TURN):
-            began_s, before_s = time.perf_counter(), time.thread_time()
+            began_s = time.perf_counter()
+            before_s = time.thread_time()
             assert isinstance(_tick(stores[name], [Send("drained", BATCH)], block), Sent)
             took_s[name].append(time.perf_counter() - began_s)
             used_s[name].append(time.thread_time() - before_s)
@@ -93,6 +96,7 @@ async def run(gib: float = 4.0) -> None:
             _drain(full, "drained")
             _measure({"empty": empty, f"{gib} GiB, half drained": full})
             print_line(f"{full.used_bytes / GIB:.1f} GiB of files, {full.compacted_bytes / GIB:.1f} GiB compacted")
-        began_s, before_s = time.perf_counter(), time.thread_time()
+        began_s = time.perf_counter()
+        before_s = time.thread_time()
         with opened("full"):
             print_line(f"reopened in {time.perf_counter() - began_s:.2f} s, CPU {time.thread_time() - before_s:.2f} s")

@@ -14,7 +14,9 @@ import msgspec
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.load import BenchError
 
-KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+KIB = 1 << 10
+MIB = 1 << 20
+GIB = 1 << 30
 NUMBER_BYTES = 8
 
 
@@ -33,7 +35,8 @@ class Flow:
     """
 
     def __init__(self, url: str, queue: str, body_bytes: int = KIB) -> None:
-        self._url, self._path = url, f"/v1/queues/{queue}"
+        self._url = url
+        self._path = f"/v1/queues/{queue}"
         self._tail = random.Random(queue).randbytes(body_bytes - NUMBER_BYTES)
         self._connection: Connection | None = None
         self.body_bytes = body_bytes
@@ -98,7 +101,8 @@ class Flow:
     async def request(self, method: str, action: str, document: Any) -> Any:
         """Send any request to the queue, without tracking its messages. Raises `RefusedError`."""
         connection = await self.connect()
-        path, content = self._path + action, msgspec.msgpack.encode(document)
+        path = self._path + action
+        content = msgspec.msgpack.encode(document)
         response = await connection.request(method, path, content, "application/msgpack")
         self.requests += 1
         if response.status >= 300:

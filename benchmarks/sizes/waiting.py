@@ -25,7 +25,8 @@ async def _load(
 ) -> tuple[float, float]:
     """Return the messages per second, and the nodes' CPU time per message in µs."""
     batch, connections, messages = load
-    url, requests = await leader_url(cluster), iter(range(messages // batch))
+    url = await leader_url(cluster)
+    requests = iter(range(messages // batch))
 
     async def connection() -> None:
         flow = Flow(url, QUEUE, body_bytes)
@@ -33,7 +34,8 @@ async def _load(
             await work(flow, batch)
         flow.close()
 
-    before_s, began_s = cpu_s(cluster), time.monotonic()
+    before_s = cpu_s(cluster)
+    began_s = time.monotonic()
     await asyncio.gather(*(connection() for _ in range(connections)))
     return messages / (time.monotonic() - began_s), 1e6 * (cpu_s(cluster) - before_s) / messages
 

@@ -51,7 +51,8 @@ async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
         await asyncio.to_thread(wiped.kill)
         await asyncio.to_thread(wiped.wipe)
         wiped.start()
-        phase, began_s = "recovery", time.monotonic()
+        phase = "recovery"
+        began_s = time.monotonic()
         async for second in paced(1, int(TIMEOUT_S_PER_GIB * (gib + 1))):
             committed = (await metrics(leader.url))["commit_index"]
             status, _ = await cluster.call(wiped.name, "GET", "/readyz")
@@ -62,7 +63,8 @@ async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
                 print_line(f"after {second + 1} s the node has {found.get('store_bytes', 0) / GIB:.1f} GiB")
         else:
             raise BenchError("the node did not catch up in time")
-        phase, back_s = "after", time.monotonic() - began_s
+        phase = "after"
+        back_s = time.monotonic() - began_s
         await asyncio.sleep(BASELINE_S)
         for task in tasks:
             task.cancel()

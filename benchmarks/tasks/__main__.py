@@ -78,7 +78,8 @@ class Figures(NamedTuple):
 async def start_broker(contender: Contender, folder: Path, stack: AsyncExitStack) -> str:
     """Start an empty broker that stops when the stack closes, and return its URL."""
     if contender.on_redis:
-        redis, (port,) = Redis(folder), free_ports(1)
+        redis = Redis(folder)
+        (port,) = free_ports(1)
         stack.push_async_callback(redis.stop)
         await redis.start_server(port, "--appendonly", "no")
         return f"redis://127.0.0.1:{port}"

@@ -26,7 +26,8 @@ class Watch:
     """A stopwatch for both wall time and this process's CPU time."""
 
     def __init__(self) -> None:
-        self._began_s, self._cpu_s = time.monotonic(), time.process_time()
+        self._began_s = time.monotonic()
+        self._cpu_s = time.process_time()
 
     def has_run(self, seconds: float) -> bool:
         return time.monotonic() - self._began_s >= seconds

@@ -50,7 +50,8 @@ def print_progress(text: str) -> None:
 
 async def measure(name: str, loads: list[Load], scale: float, home: Path | None) -> tuple[str, dict[str, Figures]]:
     """Start a system, run the loads on it, and stop it. Return its name and the results by load."""
-    found, measured = {}, dict[Load, Figures]()
+    found = {}
+    measured = dict[Load, Figures]()
     with tempfile.TemporaryDirectory(prefix="versus-", dir=home, ignore_cleanup_errors=True) as folder:
         began_s = time.monotonic()
         system = SYSTEMS[name](Path(folder))
@@ -92,7 +93,8 @@ async def run(
     assert this is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, this.cancel)  # so that nothing is left behind
     found: Found = {}
-    began_s, round_s = time.monotonic(), 0.0
+    began_s = time.monotonic()
+    round_s = 0.0
     for number in range(rounds):
         if time.monotonic() - began_s + round_s > minutes * 60:
             break
@@ -135,7 +137,8 @@ def main() -> None:
         parser.error(f"--only accepts: {', '.join(SYSTEMS)}")
     if options.page:
         around(options.page)  # fail on a page without markers before measuring
-    loads, idle = [load for load in LOADS if load.is_target or not options.targets], ""
+    loads = [load for load in LOADS if load.is_target or not options.targets]
+    idle = ""
     try:
         found = uvloop.run(run(names, loads, options.rounds, options.minutes, options.scale, options.data))
         if "trimaran" in names and not options.no_idle:

@@ -12,7 +12,8 @@ from benchmarks.versus import stream
 from benchmarks.versus.servers import usage
 from benchmarks.versus.trimaran import Trimaran
 
-SUBSCRIPTIONS, QUEUES = 9000, 100
+SUBSCRIPTIONS = 9000
+QUEUES = 100
 CONNECT_BATCH = 150
 """The number of streams opened at a time, because the listen backlog is short."""
 SECONDS = 27.0
@@ -49,7 +50,8 @@ async def _measure(system: Trimaran, count: int, seconds: float, *, are_named: b
         return connection
 
     await asyncio.gather(*(system.recreate_queue(f"q{number}") for number in range(QUEUES)))
-    before_bytes, connections = _resident_bytes(system.sessions), list[stream.Connection]()
+    before_bytes = _resident_bytes(system.sessions)
+    connections = list[stream.Connection]()
     try:
         for first in range(0, count, CONNECT_BATCH):
             connections += await asyncio.gather(*map(subscribe, range(first, min(count, first + CONNECT_BATCH))))

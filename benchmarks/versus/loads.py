@@ -180,8 +180,10 @@ class Meter:
     """Measures from the time of its creation."""
 
     def __init__(self, system: System, tally: Tally) -> None:
-        self._system, self._tally = system, tally
-        self._messages, self._samples = tally.messages, len(tally.took_s)
+        self._system = system
+        self._tally = tally
+        self._messages = tally.messages
+        self._samples = len(tally.took_s)
         self._began_s = time.perf_counter()
         self._usage, self._client_s, self._busy_s = self._now()
 

@@ -93,13 +93,15 @@ class Connection(Wire):
 
     def data_received(self, data: bytes) -> None:
         """Parse the received data."""
-        received, at = self._received + data, 0
+        received = self._received + data
+        at = 0
         while (end := received.find(b"\r\n", at)) >= 0:
             line = received[at:end]
             if line.startswith((b"MSG ", b"HMSG ")):
                 # MSG subject subscription [reply] size. HMSG has the header size before the total size.
                 words = line.split(b" ")
-                first, at = end + 2, end + 4 + int(words[-1])
+                first = end + 2
+                at = end + 4 + int(words[-1])
                 if len(received) < at:
                     at = end - len(line)
                     break

@@ -28,7 +28,8 @@ def debian(package: str) -> Path:
         return root
     if shutil.which("apt-get") is None:
         raise Missing(f"{package} is a Debian package, and apt-get is not available")
-    archives, unpacked = HOME / f"{package}.archives", HOME / f"{package}.unpacked"
+    archives = HOME / f"{package}.archives"
+    unpacked = HOME / f"{package}.unpacked"
     (archives / "partial").mkdir(parents=True, exist_ok=True)
     get = ("apt-get", "--quiet", "--option", "DPkg::Lock::Timeout=60")
     try:
@@ -63,7 +64,8 @@ def conda(package: str, version: str) -> Path:
 
 def python(requirements: Path = PYTHON) -> Path:
     """Return the directory with the PyPI packages in `requirements`. Raises `Missing`."""
-    root, unpacked = HOME / f"python-{requirements.stem}", HOME / f"python-{requirements.stem}.unpacked"
+    root = HOME / f"python-{requirements.stem}"
+    unpacked = HOME / f"python-{requirements.stem}.unpacked"
     if root.exists():
         return root
     pip = ("uv", "pip") if shutil.which("uv") else (sys.executable, "-m", "pip")

@@ -20,17 +20,34 @@ cluster_formation.classic_config.nodes.1 = {first}
 cluster_formation.classic_config.nodes.2 = {own}
 """
 
-METHOD, HEADER, BODY = 1, 2, 3
+METHOD = 1
+HEADER = 2
+BODY = 3
 FRAME_END = b"\xce"
 Method = tuple[int, int]
 """The class ID and method ID of an AMQP 0-9-1 method."""
 
-START, START_OK, TUNE, TUNE_OK, OPEN, OPEN_OK = (10, 10), (10, 11), (10, 30), (10, 31), (10, 40), (10, 41)
-CHANNEL_OPEN, CHANNEL_OPEN_OK = (20, 10), (20, 11)
-QUEUE_DECLARE, QUEUE_DECLARE_OK, QUEUE_DELETE, QUEUE_DELETE_OK = (50, 10), (50, 11), (50, 40), (50, 41)
-QOS, QOS_OK, CONSUME, CONSUME_OK = (60, 10), (60, 11), (60, 20), (60, 21)
-PUBLISH, DELIVER, ACK = (60, 40), (60, 60), (60, 80)
-CONFIRM, CONFIRM_OK = (85, 10), (85, 11)
+START = (10, 10)
+START_OK = (10, 11)
+TUNE = (10, 30)
+TUNE_OK = (10, 31)
+OPEN = (10, 40)
+OPEN_OK = (10, 41)
+CHANNEL_OPEN = (20, 10)
+CHANNEL_OPEN_OK = (20, 11)
+QUEUE_DECLARE = (50, 10)
+QUEUE_DECLARE_OK = (50, 11)
+QUEUE_DELETE = (50, 40)
+QUEUE_DELETE_OK = (50, 41)
+QOS = (60, 10)
+QOS_OK = (60, 11)
+CONSUME = (60, 20)
+CONSUME_OK = (60, 21)
+PUBLISH = (60, 40)
+DELIVER = (60, 60)
+ACK = (60, 80)
+CONFIRM = (85, 10)
+CONFIRM_OK = (85, 11)
 
 
 def short(text: bytes) -> bytes:
@@ -128,7 +145,8 @@ class Connection(Wire):
 
     def data_received(self, data: bytes) -> None:
         """Parse the received frames."""
-        received, at = self._received + data, 0
+        received = self._received + data
+        at = 0
         while len(received) >= at + 8:
             kind, _, size = unpack_from(">BHI", received, at)
             if len(received) < at + size + 8:

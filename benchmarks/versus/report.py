@@ -10,7 +10,8 @@ from xml.sax.saxutils import escape
 
 from benchmarks.versus.loads import Figures, Load
 
-BEGIN, END = "<!-- measured by make bench-versus: begin -->\n", "<!-- end -->\n"
+BEGIN = "<!-- measured by make bench-versus: begin -->\n"
+END = "<!-- end -->\n"
 Found = dict[str, dict[str, list[Figures]]]
 """The results by system and load, one per round."""
 
@@ -21,7 +22,11 @@ AT_LEAST = "≥"
 OURS, THEIRS, TEXT = "#1098ad", "#adb5bd", "#868e96"
 """Colours that are readable on both white and black backgrounds."""
 
-COLUMN, BAR, TITLE, NAME, VALUE = 420, 16, 30, 76, 96
+COLUMN = 420
+BAR = 16
+TITLE = 30
+NAME = 76
+VALUE = 96
 
 
 def around(page: Path) -> tuple[str, str]:
@@ -106,7 +111,8 @@ def _ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> str:
 
 
 def _cost(_: Load, rounds: list[Figures]) -> str:
-    cpu_us, written_bytes = median(f.cpu_us for f in rounds), median(f.written_bytes for f in rounds)
+    cpu_us = median(f.cpu_us for f in rounds)
+    written_bytes = median(f.written_bytes for f in rounds)
     return f"{brief(cpu_us)} µs, {brief(written_bytes / 1024)} KiB"
 
 
@@ -121,7 +127,8 @@ def drawing(found: Found, loads: Iterable[Load]) -> str:
     height = TITLE + BAR * len(found)
     parts = []
     for number, load in enumerate(loads):
-        x, y = COLUMN * (number % 2), height * (number // 2)
+        x = COLUMN * (number % 2)
+        y = height * (number // 2)
         parts.append(f'<g transform="translate({x},{y})">{_bars(load, found)}</g>')
     total = height * ((len(loads) + 1) // 2) + 8
     return (
@@ -144,7 +151,8 @@ def _bars(load: Load, found: Found) -> str:
     scale = (COLUMN - NAME - VALUE) / max(high for _, _, high in spans.values())
     lines = [f'<text x="0" y="20" font-weight="bold">{escape(load.name)}, {unit}</text>']
     for row, (system, (low, middle, high)) in enumerate(spans.items()):
-        y, colour = TITLE + BAR * row, OURS if _short(system) == "Trimaran" else THEIRS
+        y = TITLE + BAR * row
+        colour = OURS if _short(system) == "Trimaran" else THEIRS
         text = f"{brief(middle)} / {brief(high)}" if is_delay else brief(middle)
         lines += [
             f'<text x="0" y="{y + 9}">{escape(_short(system))}</text>',

@@ -116,7 +116,9 @@ class Usage(NamedTuple):
 
 def usage(sessions: Iterable[int]) -> Usage:
     """Sum the usage of all processes in these sessions. Only bytes that reach the storage layer count as written."""
-    wanted, cpu_ticks, written_bytes = set(sessions), 0, 0
+    wanted = set(sessions)
+    cpu_ticks = 0
+    written_bytes = 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
             # After the name, which may contain anything: state, parent, group, session, and so on (man 5 proc).

@@ -77,14 +77,16 @@ class Connection(Wire):
 
     def data_received(self, data: bytes) -> None:
         """Parse the response to the upgrade, and then WebSocket messages."""
-        received, at = self._received + data, 0
+        received = self._received + data
+        at = 0
         if not self._is_upgraded and b"\r\n\r\n" in received:
             if not received.startswith(b"HTTP/1.1 101"):
                 self.fail(f"the upgrade was refused: {received[:500]!r}")
                 return
             self._is_upgraded, at = True, received.index(b"\r\n\r\n") + 4
         while self._is_upgraded and len(received) >= at + 2:
-            size, start = received[at + 1], at + 2
+            size = received[at + 1]
+            start = at + 2
             if size >= 126:
                 start += 2 if size == 126 else 8
                 size = int.from_bytes(received[at + 2 : start])

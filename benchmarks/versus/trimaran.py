@@ -24,7 +24,8 @@ class Connection:
     """A connection to one node."""
 
     def __init__(self, http: connection.Connection, *, carries_acks: bool) -> None:
-        self._http, self._carries_acks = http, carries_acks
+        self._http = http
+        self._carries_acks = carries_acks
         self._receipts: list[str] = []
 
     async def send(self, bodies: list[bytes]) -> None:

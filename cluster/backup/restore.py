@@ -158,8 +158,8 @@ def restore(
                 directory_of(staging, name).rename(directory_of(data, name))
             if layout.shard_map.version:
                 write_layout(data, layout)
-            # The staging folder is renamed last,
-            # because its existence keeps a node from starting on an incomplete restore.
+            # The staging folder is renamed last, because its existence keeps a node from starting on an incomplete
+            # restore.
             staging.rename(data / "shard-0")
             sync_directory(data)
         finally:

@@ -201,8 +201,8 @@ class Peers:
         self._inbound[node] = connection
         if older is not None:
             older.close()
-            # Close the outbound connection too, as in `lost`. If the node has moved to another machine,
-            # that connection leads nowhere.
+            # Close the outbound connection too, as in `lost`. If the node has moved to another machine, that connection
+            # leads nowhere.
             if node in self._dialled:
                 self._dialled[node].close()
         self.heard(node)

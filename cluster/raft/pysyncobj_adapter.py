@@ -212,8 +212,8 @@ else:
 class RaftCore(_SyncObjBase):
     """Raft's role, term, vote and voters, and the rules of PySyncObj that change them."""
 
-    # The following are plain attributes, because they are read many times per entry.
-    # PySyncObj's private names for them are aliases.
+    # The following are plain attributes, because they are read many times per entry. PySyncObj's private names for them
+    # are aliases.
     is_leader = False
     """Whether this replica considers itself the leader. A newer leader may already exist."""
     leader: str | None

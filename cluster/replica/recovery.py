@@ -247,8 +247,8 @@ def _open_data_shard(
     shard = _open(stack, data, keys, identity, name)
     if is_copy(shard.store):
         raise NotRecoverableError("it has not learned of its split yet; start the node once, and stop it again")
-    # The log of a new replica starts with the entries of the shard's parent,
-    # which alone are not enough to recover the shard.
+    # The log of a new replica starts with the entries of the shard's parent, which alone are not enough to recover the
+    # shard.
     if shard.store.last_index <= 1 or not _has_own_entries(shard):
         raise NotRecoverableError("it had not copied the shard yet")
     return shard

@@ -66,8 +66,8 @@ class ChangeRunner:
             placement = (await ask(router, task.shard, begin)).placement
         split = _split_of(change, placement)
         if not (split.conflict or split.fence_index):
-            # From now on, the rules record a new link across the split as a conflict.
-            # Older links are found by this check.
+            # From now on, the rules record a new link across the split as a conflict. Older links are found by this
+            # check.
             if not self._are_names_checked:
                 tasks.check_names(task, await read_names(router, task.shard))
                 self._are_names_checked = True
@@ -156,8 +156,8 @@ class ChangeRunner:
                     if refused.code in ("name_removed", "address_in_use"):
                         detail = f"Shard {change.task.shard} refused its new replica: {refused.detail}"
                         raise ChangeError("invalid", detail, "Nothing was moved. Try again.") from None
-                    # "name_in_use" only means that the replica was added earlier,
-                    # and that its node's address has changed since.
+                    # "name_in_use" only means that the replica was added earlier, and that its node's address has
+                    # changed since.
                     if refused.code != "name_in_use":
                         raise
                 self._added.add(name)

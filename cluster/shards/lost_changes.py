@@ -73,8 +73,8 @@ class LostChanges:
         with suppress(ClusterError, ChangeRefusedError):
             found = await all_of(ask(router, shard, GetPlacement()) for shard in reports)
             placements = {shard: each.placement for shard, each in zip(reports, found, strict=True)}
-            # The compare-and-set of `put_map`, or else the read of the map,
-            # proves that no change has begun since the reports.
+            # The compare-and-set of `put_map`, or else the read of the map, proves that no change has begun since the
+            # reports.
             if (changed := map_after_lost_changes(shard_map, placements)) is not None:
                 if await put_map(router, changed):
                     _log.warning("ending a change of the shards that a forced recovery has lost")

@@ -36,7 +36,8 @@ def blocks() -> list[str]:
 
 def _command(root: App, path: tuple[str, ...]) -> Iterator[str]:
     """Yield the sections of a command and of its subcommands."""
-    app, name = reduce(App.__getitem__, path, root), " ".join(("trimaran", *path))
+    app = reduce(App.__getitem__, path, root)
+    name = " ".join(("trimaran", *path))
     subcommands = [each for each in app if not each.startswith("-") and app[each].show]
     yield f"{'###' if len(path) == 1 else '####'} {name}"
     if app.default_command is not None:
@@ -80,7 +81,8 @@ def _row(argument: Argument) -> tuple[str, str, str]:
 def _default(argument: Argument) -> str:
     if argument.required:
         return "required"
-    shown, value = argument.show_default, argument.field_info.default
+    shown = argument.show_default
+    value = argument.field_info.default
     if not shown or value is inspect.Parameter.empty:
         return ""
     text = shown if isinstance(shown, str) else shown(value) if callable(shown) else _shown_default(value)

@@ -105,7 +105,8 @@ def _literal(node: ast.expr | None, function: ast.AST) -> str:
 def _assignments(function: ast.AST) -> Iterator[tuple[ast.expr, ast.expr]]:
     for node in ast.walk(function):
         if isinstance(node, ast.Assign):
-            target, value = node.targets[0], node.value
+            target = node.targets[0]
+            value = node.value
             if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple):
                 yield from zip(target.elts, value.elts, strict=False)
             else:

@@ -21,7 +21,7 @@ _SECTIONS = {
     "send": "Messages",
     "receive": "Messages",
     "settle": "Messages",
-    "messages": "Messages",
+    "inspection": "Messages",
     "transactions": "Messages",
     "queues": "Queues",
     "redrive": "Dead letters",
@@ -142,11 +142,14 @@ def _example(example: Example) -> Iterator[str]:
 
 def _json(value: Any, indent: str = "") -> str:
     """Format JSON, keeping each value on one line if it fits. Long arrays are cut short."""
-    line, inner = json.dumps(value, ensure_ascii=False), indent + "  "
+    line = json.dumps(value, ensure_ascii=False)
+    inner = indent + "  "
     if len(indent + line) <= _WIDTH or not isinstance(value, dict | list):
         return line
     if isinstance(value, dict):
-        items, brackets = [f"{json.dumps(name)}: {_json(each, inner)}" for name, each in value.items()], "{}"
+        items = [f"{json.dumps(name)}: {_json(each, inner)}" for name, each in value.items()]
+        brackets = "{}"
     else:
-        items, brackets = [_json(each, inner) for each in value[:2]] + ["…"] * (len(value) > 2), "[]"
+        items = [_json(each, inner) for each in value[:2]] + ["…"] * (len(value) > 2)
+        brackets = "[]"
     return f"{brackets[0]}\n" + ",\n".join(inner + item for item in items) + f"\n{indent}{brackets[1]}"

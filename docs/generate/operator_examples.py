@@ -29,7 +29,8 @@ _CHANGE = {
     "details": [],
 }
 _BACKUP = {"last_backup": "2030-01-31T08:00:00.000Z", "every_ms": 900_000, "restored_to": None, "paused": False}
-_ADDRESS, _NEW_ADDRESS = {"address": "10.0.0.4:7800"}, {"address": "10.0.0.5:7800"}
+_ADDRESS = {"address": "10.0.0.4:7800"}
+_NEW_ADDRESS = {"address": "10.0.0.5:7800"}
 _LOAD = {"queues": 2, "topics": 1, "schedules": 0, "stored_bytes": 5_242_880, "messages_per_s": 3900.0}
 _SPLIT = {"kind": "split", "shard": 1, "target": 2, "patterns": ["shop-*"], "nodes": ["n4", "n5", "n6"], "leaving": ""}
 _IDLE: dict[str, object] = {"version": 4, "current": None, "planned": [], "failure": None}

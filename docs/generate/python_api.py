@@ -32,7 +32,9 @@ _WIDTH = 100
 
 def blocks() -> list[str]:
     """Return the page."""
-    index, sections, seen = [], list[str](), set[object]()
+    index = []
+    sections = list[str]()
+    seen = set[object]()
     for name, listed in _MODULES.items():
         module = import_module(name)
         public = {each: getattr(module, each) for each in listed or module.__all__ if each not in GLOBALS}

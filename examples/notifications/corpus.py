@@ -56,7 +56,9 @@ def characters() -> Iterator[str]:
 
 def notifications(count: int, seed: int = 1, prefix: str = "n") -> Iterator[dict[str, str]]:
     """Yield `count` notifications of varying length. The same seed and prefix give the same notifications."""
-    rng, known, marks = random.Random(seed), sentences(), characters()
+    rng = random.Random(seed)
+    known = sentences()
+    marks = characters()
     for number in range(count):
         chosen = rng.choices(known, k=1 + min(7, int(rng.expovariate(1))))
         user = f"{rng.choice(USERS)}-{rng.randrange(10_000)}"

@@ -53,13 +53,15 @@ async def _post(http: aiohttp.ClientSession, url: str, batch: tuple[Notification
 
 async def drained(outbox: Outbox, count: int) -> bool:
     """Wait until the outbox holds `count` notifications. Returns False if progress stalls."""
-    seen, progress_s = -1, time.monotonic()
+    seen = -1
+    progress_s = time.monotonic()
     while True:
         now = outbox.count()
         if now >= count:
             return True
         if now != seen:
-            seen, progress_s = now, time.monotonic()
+            seen = now
+            progress_s = time.monotonic()
             print(f"{now:,} of {count:,} sent", flush=True)
         elif time.monotonic() - progress_s > STALL_TIMEOUT_S:
             return False
@@ -74,9 +76,11 @@ def differences(outbox: Outbox, expected: Iterator[Notification], prefix: str) -
 
 
 async def run(app_url: str, path: Path, count: int, seed: int) -> int:
-    outbox, prefix = Outbox(path), f"n{secrets.token_hex(4)}"
+    outbox = Outbox(path)
+    prefix = f"n{secrets.token_hex(4)}"
     try:
-        before, began_s = outbox.count(), time.monotonic()
+        before = outbox.count()
+        began_s = time.monotonic()
         source = notifications(count, seed, prefix)
         await feed(app_url, iter(lambda: tuple(itertools.islice(source, BATCH)), ()))
         print(f"{count:,} enqueued after {time.monotonic() - began_s:.1f} s", flush=True)

@@ -155,8 +155,8 @@ class DiskStore:
             self._state.close()
             raise
         self._witness = Witness(self._directory / STORE)
-        # Record the loss in the witness file now,
-        # because starting the next segment can destroy the other evidence of it.
+        # Record the loss in the witness file now, because starting the next segment can destroy the other evidence of
+        # it.
         if self._log.has_lost_data:
             self._witness.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)

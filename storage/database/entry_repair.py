@@ -166,8 +166,8 @@ class LogEntryRepair:
         self._begin_after(max((index for index in repaired + applied_indexes if index <= checkpoint_index), default=0))
         if recent:
             log.rewrite(recent)
-        # Checkpoint before adding the repaired entries,
-        # because recovery must not find a compacted file inside the contiguous log.
+        # Checkpoint before adding the repaired entries, because recovery must not find a compacted file inside the
+        # contiguous log.
         self._checkpoint()
         if applied and log.add_repaired(applied, self._coverage(applied_indexes)):
             repaired += applied_indexes

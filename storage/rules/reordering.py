@@ -87,8 +87,8 @@ def delays_due(work: UnitOfWork, number: int, end_id: int, former_ms: int, steps
         if sent_ms + former_ms <= work.now_ms:
             return step
         if (chunk.record.extras or NO_EXTRAS).expires_ms:
-            # Leave messages with a time to live unchanged. It counts from the former due time,
-            # and could end before the new one.
+            # Leave messages with a time to live unchanged. It counts from the former due time, and could end before the
+            # new one.
             continue
         with chunk:
             for segment in chunk.segments:

@@ -19,8 +19,8 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
     # only it shows an earlier raise in this entry.
     level = max(work.level, read_level(work.state))
     if operation.level > level:
-        # The time is stored only for an existing cluster. A new one has applied no entry yet,
-        # and so has no shard record.
+        # The time is stored only for an existing cluster. A new one has applied no entry yet, and so has no shard
+        # record.
         if level < UPGRADES_LEVEL and work.state.get(keys.SHARD_KEY) is not None:
             work.state.put(keys.UPGRADE_TIME_KEY, keys.u64(work.now_ms))
         if level < SEQUENCE_NUMBERS_LEVEL <= operation.level and work.state.get(keys.SHARD_KEY) is not None:

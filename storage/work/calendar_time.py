@@ -30,13 +30,13 @@ def set_calendar(work: UnitOfWork, operation: SetCalendar) -> Done | Refused:
         return Refused(MALFORMED)
     calendar = read_calendar(work.state)
     if step_ms := operation.offset_ms - calendar.offset_ms:
-        # The step begins in the next millisecond,
-        # because earlier entries of this one have already reported their dates.
+        # The step begins in the next millisecond, because earlier entries of this one have already reported their
+        # dates.
         work.state.put(keys.CALENDAR_KEY, records.encode(calendar.with_step(work.now_ms + 1, operation.offset_ms)))
         work.is_calendar_changed = True
         work.set_timer(work.now_ms, keys.TIMER_DATES, b"")
-    # Plan the schedules again only after a large step back. After a smaller step,
-    # they pause instead of repeating a run.
+    # Plan the schedules again only after a large step back. After a smaller step, they pause instead of repeating a
+    # run.
     if step_ms < -SCHEDULE_LATE_MS:
         work.set_timer(work.now_ms, keys.TIMER_SCHEDULES, b"")
     return Done()

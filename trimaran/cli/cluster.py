@@ -206,8 +206,8 @@ def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:
         response = next(responses)
         node = next((node for node in response["nodes"] if node["name"] == name), None)
         if node is not None:
-            # Keep the commit index of the first response as the goal. Under load,
-            # a learner may never hold the very latest entry.
+            # Keep the commit index of the first response as the goal. Under load, a learner may never hold the very
+            # latest entry.
             needed_index = needed_index or response["shards"][0]["commit_index"]
             if node["role"] == "voter" or _is_permanent_learner(response, node, needed_index):
                 return response

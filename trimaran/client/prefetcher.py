@@ -179,8 +179,8 @@ class Prefetcher:
             for subscription in self._subscriptions.values():
                 # Restart the subscriptions that an error has stopped.
                 subscription.start()
-            # Poll first. Further queues are usually added meanwhile,
-            # before a single subscription gets all of the capacity.
+            # Poll first. Further queues are usually added meanwhile, before a single subscription gets all of the
+            # capacity.
             await self._poll()
             while True:
                 self._changed.clear()

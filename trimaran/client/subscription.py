@@ -128,8 +128,8 @@ class Subscription(Generic[T]):
                 stream = None if self._carried else await self._queue.client.nodes.stream(is_urgent=self._is_urgent)
                 if stream is not None:
                     await self._follow(stream)
-                    # The stream has ended or refused. A poll finds a working node,
-                    # or raises the stream's error with its remedy.
+                    # The stream has ended or refused. A poll finds a working node, or raises the stream's error with
+                    # its remedy.
                     await self._poll(0)
                 if stream is None or stream.is_open:  # An open stream has refused the subscription for now.
                     await self._poll(min(wait_s, URGENT_RETRY_S) if self._is_urgent else wait_s)

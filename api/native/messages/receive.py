@@ -188,8 +188,8 @@ async def _poll_and_ack(
         reply = await drain.poll(operation, partial(submit_with, submitter, reservation, keyed))
         acked = await acking
         if not reply.outcome.deliveries and operation.wait_ms < ACK_APPLIED_MS:
-            # Receive again: the leader may have found the queue empty before it applied the acks,
-            # which can make messages available.
+            # Receive again: the leader may have found the queue empty before it applied the acks, which can make
+            # messages available.
             reply = await submit_with(later, reservation, keyed, msgspec.structs.replace(operation, wait_ms=0))
     except BaseException as error:
         if reply is not None and keyed is None:

@@ -8,7 +8,8 @@ import json
 from benchmarks.holds.watch import Watched
 from tests.processes.nodes import eventually
 
-FILTERS, MESSAGES = 8, 30
+FILTERS = 8
+MESSAGES = 30
 ADDRESSES = [f"2001:db8:ffff:eeee:dddd:cccc:{number:04x}:1" for number in range(300)]
 
 

@@ -9,7 +9,8 @@ import asyncio
 from benchmarks.holds.batches import BATCH, HOUR_MS, receive
 from benchmarks.holds.watch import Watched
 
-CHUNK, CHUNKS = 256, 250
+CHUNK = 256
+CHUNKS = 250
 
 
 async def attack(node: Watched) -> None:

@@ -126,8 +126,8 @@ class TaskProcesses:
                 async with asyncio.timeout(limit_s):
                     event = await child.events.get()
             except TimeoutError:
-                # Wait a moment: if this process was blocked,
-                # the child's response may have arrived without being read yet.
+                # Wait a moment: if this process was blocked, the child's response may have arrived without being read
+                # yet.
                 await asyncio.sleep(0.1)
                 if child.events.empty():
                     return TimeoutError(f"the task exceeded its timeout, and {PROCESS_ENDED}was killed")
@@ -136,8 +136,8 @@ class TaskProcesses:
                 case ("calling", limit_s):
                     leases.recheck(message)
                 case ("returned",):
-                    # Stop extending the lease:
-                    # an extension that arrives after the child's nack would lease the message again.
+                    # Stop extending the lease: an extension that arrives after the child's nack would lease the message
+                    # again.
                     leases.untrack(message)
                     limit_s = None
                 case ("waiting",):

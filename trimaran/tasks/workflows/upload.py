@@ -44,8 +44,8 @@ async def _upload_parts(app: Producer, client: AsyncClient, plan: Plan) -> None:
             await within_timeout(app, _upload_part(app, client, plan, part))
         except APIError as rejection:
             _name_step(rejection, part)
-            # Abandon the upload with a short timeout.
-            # Otherwise the earlier parts would hold their quota for ten minutes.
+            # Abandon the upload with a short timeout. Otherwise the earlier parts would hold their quota for ten
+            # minutes.
             if stored:
                 with suppress(TrimaranError):
                     await within_timeout(app, _upload_part(app, client, plan, stored | {"timeout_ms": 1}))
@@ -91,4 +91,4 @@ def _remedy(rejection: APIError) -> str | None:
 
 @lru_cache
 def _warn_once(remedy: str) -> None:
-    log.warning("enqueued a workflow without a record in the cluster, so the limits of 0.2.0 apply to it. %s", remedy)
+    log.warning("enqueued a workflow without a record in the cluster, so the fallback engine runs it. %s", remedy)

@@ -87,8 +87,8 @@ async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> Non
     result = results.merge(members, is_split=after.is_split)
     note, sends = _transition(after.context, after.use, result, NO_VALUE)
     done = messages.done(arrival)
-    # A redriven arrival gets a new id, so two arrivals can each be the last.
-    # The idempotency key admits only one of them.
+    # A redriven arrival gets a new id, so two arrivals can each be the last. The idempotency key admits only one of
+    # them.
     try:
         await commit(message, _transaction(app, message, note, [*sends, done]), done.message["key"])
     except APIError as rejection:
