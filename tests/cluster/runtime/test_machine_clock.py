@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import time
 from pathlib import Path
@@ -12,12 +13,13 @@ from trimaran.cluster.replica_process import _new_clock
 from trimaran.cluster.runtime import machine_clock
 
 DENIED = -1
+TIME_OK = 0
 
 
 @pytest.mark.parametrize(
     ("state", "age_s", "expected"),
     [
-        (0, None, True),
+        (TIME_OK, None, True),
         (1, None, True),  # a leap second is announced
         (machine_clock.TIME_ERROR, 60, False),
         (DENIED, None, False),
@@ -39,7 +41,11 @@ def test_machine_clock_is_synchronized(
 
 
 def test_machine_clock_reads_a_valid_kernel_state() -> None:
-    assert DENIED <= machine_clock._kernel_state() <= machine_clock.TIME_ERROR
+    # The system call is probed independently, so that a faulty call in the product is not mistaken for a sandbox.
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.adjtimex(ctypes.create_string_buffer(4096)) == DENIED:
+        pytest.skip(f"this machine denies adjtimex: {os.strerror(ctypes.get_errno())}")
+    assert TIME_OK <= machine_clock._kernel_state() <= machine_clock.TIME_ERROR
 
 
 def test_cluster_time_counts_on_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
