@@ -119,6 +119,12 @@ def test_compaction_skips_a_file_whose_copy_fails_verification_and_reclaims_the_
         failures.append(number)
         return {failing: None}
 
+    def attempts_after(seconds: float) -> int:
+        """Advance the clock, and return how often the failing file has been compacted in total."""
+        backlog.consume([])
+        backlog.settle(seconds)
+        return len(failures)
+
     before = store.file_bytes["log"]
     with monkeypatch.context() as patch:
         patch.setattr(compaction, "check_compacted", check)
@@ -126,10 +132,11 @@ def test_compaction_skips_a_file_whose_copy_fails_verification_and_reclaims_the_
         backlog.settle(3600)
         assert store.file_bytes["log"] < 0.5 * before
         assert f"log entry {failing} " in store.compaction_failure
-        for waited_s, expected in ((59, 1), (2, 1), (31, 2), (119, 2), (31, 3)):  # a sweep backs off for 30 s too
-            backlog.consume([])
-            backlog.settle(waited_s)
-            assert len(failures) == expected
+        assert attempts_after(housekeeping.RETRY_S - 1) == 1, "the file is skipped after a failure"
+        assert attempts_after(2) == 1, "the retry is due, but the fruitless sweep of the last step has its own backoff"
+        assert attempts_after(housekeeping.BACKOFF_S + 1) == 2
+        assert attempts_after(2 * housekeeping.RETRY_S - 1) == 2, "the second failure doubles the delay"
+        assert attempts_after(housekeeping.BACKOFF_S + 1) == 3
     backlog.consume([])
     backlog.settle(3600)
     assert store.compaction_failure == ""
