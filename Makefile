@@ -6,10 +6,26 @@ SHELL := bash
 # Containers often set this variable. It makes every node start recompile all sources, which takes seconds.
 unexport PYTHONDONTWRITEBYTECODE
 
-# This stops `make run` before anything is installed. Windows has no uname, but sets OS.
-ifneq ($(filter run,$(MAKECMDGOALS)),)
+.DEFAULT_GOAL := help
+
+# Every target needs Linux, except for these.
+PORTABLE := help lint docs lock clean $(VENV)/%
+# The volume hides the checkout's own .venv, which is for another system.
+define USE_A_CONTAINER
+This target needs Linux. Run it in a container:
+
+docker run --rm -it --init --privileged -v "$(CURDIR):/src" -v trimaran-venv:/src/.venv -w /src python:3.11-bookworm \
+sh -c "git config --global safe.directory /src && make $(MAKECMDGOALS)"
+
+Without --privileged, the tests that create namespaces and mounts are skipped
+endef
+
+# This stops make before anything is installed. Windows has no uname, but sets OS.
 ifneq ($(if $(filter Windows_NT,$(OS)),Windows,$(shell uname -s)),Linux)
+ifneq ($(filter run,$(MAKECMDGOALS)),)
 $(error Nodes need Linux. Run three in containers instead: docker compose -f deploy/compose/compose.yaml up --build)
+else ifneq ($(filter-out $(PORTABLE),$(MAKECMDGOALS)),)
+$(error $(USE_A_CONTAINER))
 endif
 endif
 
@@ -35,137 +51,150 @@ $(VENV)/node: requirements-node.lock pyproject.toml
 	@touch $@
 
 $(VENV)/ready: $(VENV)/node requirements.lock
-	@echo "==> installing the test dependencies"
+	@echo "==> installing the Python packages of requirements.lock into $(VENV)"
 	@$(INSTALL) --require-hashes --requirement requirements.lock $(NAMES)
 	@touch $@
 
-run: $(VENV)/node
+##@ Everyday work
+
+help: ## List the targets
+	@awk -F ':.*## ' '/^##@ / {print gap substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  %-18s%s\n", $$1, $$2}' Makefile
+
+run: $(VENV)/node ## Start three nodes on this machine
 	@echo "==> starting three nodes"
 	@$(BIN)/trimaran local
+
+# mypy checks the code as it runs on Linux, because other systems lack some of the calls that a node makes.
+lint: $(VENV)/ready ## Run ruff and mypy
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/mypy --platform linux
+
+check: lint ## Run the linters and the fast tests, in about a minute
+	$(BIN)/python -m pytest --fast --quiet --numprocesses 2 --dist loadfile
+
+##@ Full tests
+
+INSTALLER := $(BIN)/python -m tests.installer
+test-setup: $(VENV)/ready ## List and install the programs that the tests need
+	@$(INSTALLER) all
 
 # Three workers keep two cores busy, because tests with real nodes spend much of their time waiting.
 PARALLEL := --numprocesses 3 --dist loadfile
 # Naming these files saves collecting all the others again.
 ALONE = $(shell grep -rl "mark.alone" --include="test_*.py" tests)
-test: $(VENV)/ready
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	@$(MAKE) --no-print-directory docs
-	@$(BIN)/python -m tests.chaos --install
-	@$(BIN)/python -m tests.clients.npm
-	@$(BIN)/python -m tests.clients.suites
-	@$(BIN)/python -m tests.deploy.promtool
-	@$(BIN)/python -m tests.deploy.programs helm
-	@$(BIN)/python -m tests.console.browser
-	@$(BIN)/python -m tests.outbox.postgres
+test: test-setup lint docs ## Run the linters, build the manual, and run all tests but the extended ones
 	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
 	$(BIN)/python -m pytest -m "alone and not extended" $(ALONE)
 
-test-extended: $(VENV)/ready
-	@$(BIN)/python -m tests.chaos --install
-	@$(BIN)/python -m tests.deploy.programs
-	@$(BIN)/python -m tests.outbox.postgres
+test-extended: test-setup ## Run the slowest process, install and fuzz tests
 	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
 	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
 
-# A sample of `make simulate` and `make lifetime`. The lifetime run exits with 77 where it cannot run, and says why.
-test-seeds: $(VENV)/ready
+# The lifetime run exits with 77 where it cannot run, and says why.
+test-seeds: $(VENV)/ready ## Run a fixed sample of `make simulate` and `make lifetime`
+	@$(INSTALLER) chaos
 	$(BIN)/python -m tests.simulation --seeds 0..39
 	$(BIN)/python -m tests.simulation.shards --seeds 0..19
-	@$(BIN)/python -m tests.chaos --install
 	$(BIN)/python -m tests.lifetime --seeds 2,4,9 || [ $$? = 77 ]
 
-# Builds the manual in site/. A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
-.PHONY: docs
-docs: $(VENV)/ready
-	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
-
-reference: $(VENV)/ready
-	$(BIN)/python -m docs.generate.responses
-	$(BIN)/python -m docs.generate
-
-test-terraform: $(VENV)/ready
-	@$(BIN)/python -m tests.terraform.tools
+test-terraform: $(VENV)/ready ## Run OpenTofu with the AWS provider against a node
+	@$(INSTALLER) terraform
 	$(BIN)/python -m pytest --capture=no tests/terraform/check_lifecycle.py
 
-# Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
-LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
-	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
-lock:
-	$(LOCK) --extra tracing --extra s3 --extra outbox --group dev --output-file requirements.lock
-	$(LOCK) --extra s3 --constraint requirements.lock --output-file requirements-node.lock
-
-bench: $(VENV)/ready
-	$(BIN)/python -m benchmarks.local $(BENCH)
-
-bench-checks: $(VENV)/ready
-	$(BIN)/python -m pytest benchmarks/checks
-
-bench-sizes: $(VENV)/ready
-	$(BIN)/python -m benchmarks.sizes $(SIZES)
-
-bench-backup: $(VENV)/ready
-	$(BIN)/python -m benchmarks.backup $(BACKUP)
-
-bench-workflows: $(VENV)/ready
-	$(BIN)/python -m benchmarks.workflows $(WORKFLOWS)
-
-bench-outbox: $(VENV)/ready
-	@$(BIN)/python -m tests.outbox.postgres
-	$(BIN)/python -m benchmarks.outbox $(OUTBOX)
-
-bench-encryption: $(VENV)/ready
-	$(BIN)/python -m benchmarks.encryption $(ENCRYPTION)
-
-# Measures the rate of HTTP push, and the pusher's memory with 1,000 targets.
-bench-push: $(VENV)/ready
-	$(BIN)/python -m benchmarks.push $(PUSH)
-
-bench-scale: $(VENV)/ready
-	$(BIN)/python -m benchmarks.scale $(SCALE)
-
-bench-versus: $(VENV)/ready
-	$(BIN)/python -m benchmarks.versus $(VERSUS)
-
-bench-tasks: $(VENV)/ready
-	$(BIN)/python -m benchmarks.tasks $(TASKS)
+##@ Long runs
 
 SEEDS ?= 0..999
 SHARD_SEEDS ?= 0..299
-simulate: $(VENV)/ready
+simulate: $(VENV)/ready ## Simulate clusters with faults (SEEDS, SHARD_SEEDS)
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.simulation.shards --steps
 	$(BIN)/python -m tests.simulation.shards --seeds $(SHARD_SEEDS)
 
 CHAOS ?= --runs 14 --seconds 180
 GROW ?= --runs 3 --seconds 180
-chaos: $(VENV)/ready
-	$(BIN)/python -m tests.chaos --install
+chaos: $(VENV)/ready ## Inject real faults into real nodes; needs root (CHAOS, GROW)
+	@$(INSTALLER) chaos
 	$(BIN)/python -m tests.chaos $(CHAOS)
 	$(BIN)/python -m tests.chaos --grow $(GROW)
 	$(BIN)/python -m tests.chaos --grow --runs 1 --faults ''
 
 LIFETIME ?= --seeds 1..20 --jobs 2
-lifetime: $(VENV)/ready
-	$(BIN)/python -m tests.chaos --install
+lifetime: $(VENV)/ready ## Take real clusters through the manual's procedures; needs root (LIFETIME)
+	@$(INSTALLER) chaos
 	$(BIN)/python -m tests.lifetime $(LIFETIME)
-
-pictures: $(VENV)/ready
-	@$(BIN)/python -m tests.console.browser
-	$(BIN)/python -m tests.console.pictures
 
 MINUTES ?= 10
 BACKLOG_GIB ?= 0
-soak: $(VENV)/ready
+soak: $(VENV)/ready ## Run a full load without faults (MINUTES, BACKLOG_GIB)
 	$(BIN)/python -m tests.chaos.soak --minutes $(MINUTES) --backlog-gib $(BACKLOG_GIB)
 
-soak-tasks: $(VENV)/ready
+soak-tasks: $(VENV)/ready ## Run tasks while workers and the leader are killed (MINUTES)
 	$(BIN)/python -m tests.tasks.soak --minutes $(MINUTES)
 
 EXAMPLES ?= 100
-fuzz: $(VENV)/ready
+fuzz: $(VENV)/ready ## Fuzz the API and the hot path (EXAMPLES)
 	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py
 
-clean:
+##@ The manual
+
+# A broken link or anchor, or a page that is missing from mkdocs.yml, fails the build.
+.PHONY: docs
+docs: $(VENV)/ready ## Build the manual in site/
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
+
+reference: $(VENV)/ready ## Regenerate the reference and the typed responses
+	$(BIN)/python -m docs.generate.responses
+	$(BIN)/python -m docs.generate
+
+pictures: $(VENV)/ready ## Retake the screenshots of the console
+	@$(INSTALLER) chromium
+	$(BIN)/python -m tests.console.pictures
+
+##@ Benchmarks
+
+bench: $(VENV)/ready ## Measure throughput and latency (BENCH)
+	$(BIN)/python -m benchmarks.local $(BENCH)
+
+bench-checks: $(VENV)/ready ## Run the checks of time and memory
+	$(BIN)/python -m pytest benchmarks/checks
+
+bench-sizes: $(VENV)/ready ## Measure real nodes at large sizes (SIZES)
+	$(BIN)/python -m benchmarks.sizes $(SIZES)
+
+bench-backup: $(VENV)/ready ## Measure backups and restores (BACKUP)
+	$(BIN)/python -m benchmarks.backup $(BACKUP)
+
+bench-workflows: $(VENV)/ready ## Measure chains and groups (WORKFLOWS)
+	$(BIN)/python -m benchmarks.workflows $(WORKFLOWS)
+
+bench-outbox: $(VENV)/ready ## Measure the transactional outbox (OUTBOX)
+	@$(INSTALLER) postgres
+	$(BIN)/python -m benchmarks.outbox $(OUTBOX)
+
+bench-encryption: $(VENV)/ready ## Measure the cost of encryption at rest (ENCRYPTION)
+	$(BIN)/python -m benchmarks.encryption $(ENCRYPTION)
+
+bench-push: $(VENV)/ready ## Measure HTTP push, and the pusher's memory with 1,000 targets (PUSH)
+	$(BIN)/python -m benchmarks.push $(PUSH)
+
+bench-scale: $(VENV)/ready ## Measure a cluster that grows from 3 to 9 nodes (SCALE)
+	$(BIN)/python -m benchmarks.scale $(SCALE)
+
+bench-versus: $(VENV)/ready ## Compare with other brokers (VERSUS)
+	$(BIN)/python -m benchmarks.versus $(VERSUS)
+
+bench-tasks: $(VENV)/ready ## Measure tasks and workers (TASKS)
+	$(BIN)/python -m benchmarks.tasks $(TASKS)
+
+##@ Maintenance
+
+# Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
+LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
+	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
+lock: ## Regenerate the lock files; needs uv (UPGRADE)
+	$(LOCK) --extra tracing --extra s3 --extra outbox --group dev --output-file requirements.lock
+	$(LOCK) --extra s3 --constraint requirements.lock --output-file requirements-node.lock
+
+clean: ## Delete the environment, caches, builds and the data of `make run`
 	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis trimaran-data

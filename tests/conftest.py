@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import programs
 from tests.scratch import prefer_memory
 
 prefer_memory()
@@ -39,6 +40,14 @@ def pytest_collection() -> Iterator[None]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Look for the programs that the marker `needs` names, before any fixture starts."""
+    for marker in item.iter_markers("needs"):
+        for program in marker.args:
+            programs.need(program)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -23,7 +23,7 @@ from tests.chaos.growth import GROWTH_FAULTS
 from tests.chaos.run import VERDICT, Plan, Verdict, print_progress, summary
 from tests.chaos.safeguards import untriggered
 from tests.chaos.table import table, triggered
-from tests.chaos.tools import in_sandbox, install, obstacle
+from tests.chaos.tools import in_sandbox, obstacle
 from tests.releases.checkout import RELEASES, WORKING_TREE, missing_history
 
 SKIPPED = 77
@@ -53,7 +53,6 @@ def parse() -> argparse.Namespace:
     )
     parser.add_argument("--results", type=Path, help="file to which each run's result is added, as a line of JSON")
     parser.add_argument("--table", action="store_true", help="only print a table of the results in --results")
-    parser.add_argument("--install", action="store_true", help="only install the missing tools, if that can be done")
     arguments = parser.parse_args()
     known = GROWTH_FAULTS if arguments.grow else tuple(FAULTS)
     arguments.faults = known if arguments.faults is None else tuple(filter(None, arguments.faults.split(",")))
@@ -85,9 +84,6 @@ def main() -> int:
     if arguments.table:
         lines = arguments.results.read_bytes().splitlines()
         sys.stdout.write(table([msgspec.json.decode(line, type=Verdict) for line in lines]) + "\n")
-        return 0
-    if arguments.install:
-        install()
         return 0
     why = obstacle()
     if why is not None:

@@ -19,7 +19,7 @@ from tests.chaos.faults import FAMILIES, FAULTS, spread
 from tests.chaos.fleet import FORBIDDEN_EVENTS, forbidden_events
 from tests.chaos.run import Plan, Verdict, take
 from tests.chaos.safeguards import SAFEGUARDS
-from tests.chaos.tools import obstacle
+from tests.chaos.tools import need_sandbox
 from tests.processes.nodes import eventually
 
 pytestmark = pytest.mark.processes
@@ -104,9 +104,7 @@ def test_safeguards_name_existing_faults_and_log_events() -> None:
 
 @pytest.fixture(scope="module")
 def world() -> None:
-    why = obstacle()
-    if why is not None:
-        pytest.skip(why)
+    need_sandbox()
 
 
 @pytest.mark.alone

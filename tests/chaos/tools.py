@@ -7,22 +7,14 @@ exits, even by SIGKILL, the kernel removes all its processes, networks and mount
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
-import sys
 from collections.abc import Sequence
+from functools import cache
 
-PACKAGES = {
-    "ip": "iproute2",
-    "nft": "nftables",
-    "strace": "strace",
-    "mkfs.ext4": "e2fsprogs",
-    "losetup": "mount",
-    "nsenter": "util-linux",
-    "unshare": "util-linux",
-}
-"""The Debian package that provides each tool."""
-INSTALL_S = 300
+import pytest
+
+from tests import programs
+
 SANDBOX = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 _TRIAL = r"""
@@ -46,43 +38,27 @@ def run(*argv: str, given: str = "") -> str:
     return done.stdout
 
 
-def missing_packages() -> list[str]:
-    """Return the Debian packages of the missing tools."""
-    return sorted({package for tool, package in PACKAGES.items() if shutil.which(tool) is None})
-
-
-def install() -> None:
-    """Install the missing tools, if running as root on Debian."""
-    install_packages(missing_packages())
-
-
-def install_packages(packages: Sequence[str]) -> None:
-    """Install Debian packages, if running as root on Debian."""
-    if not packages or os.geteuid() != 0 or shutil.which("apt-get") is None:
-        return
-    sys.stderr.write(f"==> installing {', '.join(packages)}\n")
-    environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
-    get = ("apt-get", "-q", "-o", "DPkg::Lock::Timeout=60")
-    for argv in ((*get, "update"), (*get, "install", "-y", "--no-install-recommends", *packages)):
-        try:
-            subprocess.run(argv, env=environment, stdout=subprocess.DEVNULL, timeout=INSTALL_S, check=True)
-        except (OSError, subprocess.SubprocessError) as error:
-            sys.stderr.write(f"==> {' '.join(argv)} failed: {error}\n")
-            return
-
-
+@cache
 def obstacle() -> str | None:
     """Return a one-line reason why the chaos tests cannot run here, or None."""
     if os.geteuid() != 0:
         return "chaos needs root, for namespaces, loop devices and strace"
-    packages = missing_packages()
-    if packages:
-        return f"chaos needs the packages {', '.join(packages)}"
+    if missing := [tool for tool in programs.CHAOS if programs.find(tool) is None]:
+        return f"chaos needs {', '.join(missing)}: run `make test-setup`"
     try:
         run(*SANDBOX, "sh", "-c", _TRIAL)
     except RuntimeError as error:
         return f"chaos cannot create its sandbox here: {' '.join(str(error).split()[-20:])}"
     return None
+
+
+def need_sandbox() -> None:
+    """End the calling test unless it can create a sandbox. Without root the tools are of no use, so it is skipped."""
+    if os.geteuid() == 0:
+        for tool in programs.CHAOS:
+            programs.need(tool)
+    if reason := obstacle():
+        pytest.skip(reason)
 
 
 def in_sandbox(argv: Sequence[str]) -> list[str]:

@@ -2,15 +2,13 @@
 
 import asyncio
 import re
-import shutil
 import socket
 from contextlib import asynccontextmanager, suppress
 
 import msgspec
-import pytest
 from aiohttp import ClientError, ClientSession, web
 
-from tests.chaos import tools
+from tests import programs
 from tests.client.test_nodes import other_server
 from tests.processes.nodes import eventually
 
@@ -94,14 +92,11 @@ http {{
 @asynccontextmanager
 async def nginx(node, folder, headers):
     """Run nginx in front of the node, and yield its URL. Its access log is `folder / "access"`."""
-    if shutil.which("nginx") is None:
-        tools.install_packages(["nginx-light"])
-    if shutil.which("nginx") is None:
-        pytest.skip("needs nginx")
+    program = programs.need("nginx")
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     (folder / "nginx.conf").write_text(NGINX.format(folder=folder, port=port, node=node.port, headers=headers))
-    process = await asyncio.create_subprocess_exec("nginx", "-e", "stderr", "-c", folder / "nginx.conf")
+    process = await asyncio.create_subprocess_exec(program, "-e", "stderr", "-c", folder / "nginx.conf")
 
     async def responds():
         with suppress(ClientError):

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -14,8 +13,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from tests import programs
 from tests.api import test_https
-from tests.chaos import tools
 from tests.processes.nodes import eventually
 from trimaran.node.certificates import CA_CERT
 
@@ -201,15 +200,16 @@ async def test_uvicorn(node, client, tmp_path):
 @pytest.fixture
 def uwsgi(tmp_path):
     """The command of Debian's uWSGI, which embeds Debian's Python, with the packages of this environment."""
-    plugin = f"python{sys.version_info.major}{sys.version_info.minor}"
-    if shutil.which("uwsgi") is None:
-        tools.install_packages(["uwsgi-core", "uwsgi-plugin-python3"])
-    if not Path(f"/usr/lib/uwsgi/plugins/{plugin}_plugin.so").exists():
-        pytest.skip("needs the Debian packages uwsgi-core and uwsgi-plugin-python3, for this version of Python")
+    program = programs.need("uwsgi-core")
+    name = f"usr/lib/uwsgi/plugins/python{sys.version_info.major}{sys.version_info.minor}_plugin.so"
+    roots = (programs.folder(programs.UNPACKED["uwsgi-core"]), Path("/"))
+    plugin = next((root / name for root in roots if (root / name).exists()), None)
+    if plugin is None:
+        pytest.skip("this machine's uWSGI has no plugin for the version of Python that runs the tests")
     script = tmp_path / "wsgi.py"
     packages = sysconfig.get_path("purelib")
     script.write_text(f"import site; site.addsitedir({packages!r})\nfrom tests.client.hosted_app import application")
-    return ["uwsgi", f"--plugin={plugin}", "--http-socket=fd://FD", f"--wsgi-file={script}", "--need-app"]
+    return [program, f"--plugin={plugin}", "--http-socket=fd://FD", f"--wsgi-file={script}", "--need-app"]
 
 
 @extended

@@ -1,33 +1,36 @@
-"""Install and run the JavaScript clients. `make test` installs them from the lockfile."""
+"""Runs the JavaScript clients. `make test-setup` installs them from the lockfile."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import os
-import shutil
 import subprocess
-import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from tests import programs
+
 PLACE = Path(__file__).parent / "npm"
 NODE_MIN = 20
-INSTALL_S = 300
 
 
-def skip_reason() -> str | None:
-    """Return a one-line reason why the clients cannot run here, or None."""
-    if shutil.which("node") is None or shutil.which("npm") is None:
-        return "clients in JavaScript need node and npm"
+def has_node() -> bool:
+    """Whether a recent enough Node.js is installed."""
+    if programs.find("node") is None:
+        return False
     version = subprocess.run(["node", "--version"], capture_output=True, text=True, check=False).stdout
-    if int(version.removeprefix("v").partition(".")[0] or 0) < NODE_MIN:
-        return f"clients in JavaScript need node {NODE_MIN}, this is {version.strip()}"
+    return int(version.removeprefix("v").partition(".")[0] or 0) >= NODE_MIN
+
+
+def need() -> None:
+    """End the calling test unless Node.js and the packages in the lockfile are installed."""
+    if not has_node():
+        programs.report_missing(f"Node.js {NODE_MIN} or newer")
     if not is_installed():
-        return "clients in JavaScript are not installed: python -m tests.clients.npm"
-    return None
+        programs.report_missing("a JavaScript package")
 
 
 @asynccontextmanager
@@ -57,19 +60,3 @@ def is_installed() -> bool:
         return False
     versions = {name: package["version"] for name, package in wanted.items() if name}
     return versions == {name: package["version"] for name, package in found.items()}
-
-
-def install() -> None:
-    """Install missing packages, if possible."""
-    if is_installed() or shutil.which("npm") is None:
-        return
-    sys.stderr.write("==> installing clients in JavaScript\n")
-    argv = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
-    try:
-        subprocess.run(argv, cwd=PLACE, timeout=INSTALL_S, check=True)
-    except (OSError, subprocess.SubprocessError) as error:
-        sys.stderr.write(f"==> {' '.join(argv)} failed: {error}\n")
-
-
-if __name__ == "__main__":
-    install()

@@ -10,6 +10,7 @@ import dramatiq
 import pytest
 from dramatiq.rate_limits.backends import StubBackend
 
+from tests import programs
 from tests.clients import suites
 from trimaran.dramatiq import TrimaranBroker, TrimaranResults
 from trimaran.testing import InMemoryCluster
@@ -55,7 +56,7 @@ for file in suites.FILES["dramatiq"]:
     if (suite := suites.load("dramatiq", file)) is None:
 
         def test_the_suite() -> None:
-            pytest.skip("dramatiq's tests are not here: python -m tests.clients.suites")
+            programs.report_missing("dramatiq's test suite")
 
     else:
         globals().update(

@@ -8,6 +8,7 @@ import pytest
 from kombu import Connection
 
 import trimaran.kombu  # noqa: F401
+from tests import programs
 from tests.clients import suites
 from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster, free_ports
@@ -39,7 +40,7 @@ def failover_connection(cluster: Cluster, admin: Key, invalid_connection: Connec
 if suite is None:
 
     def test_the_suite() -> None:
-        pytest.skip("kombu's tests are not here: python -m tests.clients.suites")
+        programs.report_missing("kombu's test suite")
 
 else:
 

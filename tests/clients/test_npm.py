@@ -17,13 +17,12 @@ from tests.processes.nodes import Cluster
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 MESSAGES = 200
 PATIENCE_S = 40
-WHY_NOT = npm.skip_reason()
 
 
-@pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
 async def test_sqs_consumer_handles_every_message_when_the_leader_is_killed(
     cluster: Cluster, admin: Key, tmp_path: Path
 ) -> None:
+    npm.need()
     leader = await admin.leader()
     producing, consuming = (cluster.nodes[node].url for node in cluster.nodes if node != leader)
     key = await admin.make("n1", "manager", queues="js-*")

@@ -14,11 +14,10 @@ from tests.processes.nodes import Cluster
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 PATIENCE_S = 20
-WHY_NOT = npm.skip_reason()
 
 
-@pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
 async def test_javascript_publish_reaches_every_matching_queue(cluster: Cluster, admin: Key, tmp_path: Path) -> None:
+    npm.need()
     leader = await admin.leader()
     publishing, receiving = (cluster.nodes[node].url for node in cluster.nodes if node != leader)
     key = await admin.make("n1", "manager", queues="fan-*")

@@ -1,15 +1,12 @@
-"""Find, install and drive a real Chromium through its DevTools protocol.
+"""Drives a real Chromium through its DevTools protocol.
 
-`make test` installs it. Tests share one browser, and each opens its own tab.
+`make test-setup` installs it. Tests share one browser, and each opens its own tab.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
 import subprocess
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -19,8 +16,6 @@ from typing import Any
 
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-PACKAGE = "chromium"
-INSTALL_S = 600
 TIMEOUT_S = 60.0
 POLL_S = 0.02
 FLAGS = (
@@ -32,23 +27,6 @@ FLAGS = (
     "--hide-scrollbars",
     "--remote-debugging-port=0",
 )
-
-
-def find() -> str | None:
-    """Return the path of the browser, or None."""
-    return shutil.which("chromium") or shutil.which("google-chrome")
-
-
-def install() -> None:
-    """Install Chromium if this is a Debian machine and the user is root."""
-    if find() is not None or shutil.which("apt-get") is None or os.geteuid() != 0:
-        return
-    sys.stderr.write(f"==> installing {PACKAGE}\n")
-    argv = ["apt-get", "-q", "install", "--yes", "--no-install-recommends", PACKAGE, "fonts-dejavu-core"]
-    try:
-        subprocess.run(argv, stdout=subprocess.DEVNULL, timeout=INSTALL_S, check=True)
-    except (OSError, subprocess.SubprocessError) as error:
-        sys.stderr.write(f"==> that failed, so pages will not be looked at in a browser: {error}\n")
 
 
 class RefusedError(Exception):
@@ -153,6 +131,3 @@ class Browser:
 
 
 AXE = Path(__file__).parents[1] / "clients" / "npm" / "node_modules" / "axe-core" / "axe.min.js"
-
-if __name__ == "__main__":
-    install()

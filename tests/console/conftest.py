@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests import programs
 from tests.api.conftest import always_read, recorded
 from tests.api.declared_types import declared_types
 from tests.console import browser
@@ -13,9 +14,6 @@ __all__ = ["always_read", "declared_types", "recorded"]
 
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[browser.Browser]:
-    program = browser.find()
-    if program is None:
-        pytest.skip("pages are looked at with Chromium: python -m tests.console.browser")
-    opened = browser.Browser(program)
+    opened = browser.Browser(programs.need("chromium"))
     yield opened
     opened.close()

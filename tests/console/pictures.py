@@ -19,6 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import patch
 
+from tests import programs
 from tests.api.fake_client import Gateway
 from tests.api.keys import keyed_gateway
 from tests.cluster.network.certs import Authority
@@ -149,9 +150,9 @@ async def take(tab: browser.Tab, width: int) -> bytes:
 
 async def main() -> int:
     """Take all screenshots and return the exit code."""
-    program = browser.find()
+    program = programs.find("chromium")
     if program is None:
-        sys.stderr.write("pictures are taken with Chromium: python -m tests.console.browser\n")
+        sys.stderr.write("pictures are taken with Chromium: run `make test-setup`\n")
         return 1
     with closing(browser.Browser(program)) as opened:
         async with shop() as node, opened.tab() as tab:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 
-import pytest
-
+from tests import programs
 from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.browser import AXE, Browser, Tab
@@ -74,7 +73,7 @@ async def faults(tab: Tab) -> list[object]:
 
 async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: Browser, recorded: Recorded) -> None:
     if not AXE.exists():
-        pytest.skip("that everybody can use a page is checked with axe: python -m tests.clients.npm")
+        programs.report_missing("axe-core")
     await populate(Visitor(recorded.node))
     await start_failing(recorded.node)
     for _ in range(3):

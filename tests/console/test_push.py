@@ -5,6 +5,7 @@ import re
 import pytest
 from standardwebhooks import Webhook
 
+from tests import programs
 from tests.api.keys import basic
 from tests.api.push_endpoint import SNS_QUEUE, TOPIC, pushing, report, subscribe
 from tests.api.validated_requests import ask
@@ -147,7 +148,7 @@ async def test_push_queue_of_an_sns_subscription_is_searched(visitor, query):
 
 async def test_push_pages_fit_the_viewport_and_are_accessible(chromium, visitor):
     if not AXE.exists():
-        pytest.skip("the accessibility check needs axe: python -m tests.clients.npm")
+        programs.report_missing("axe-core")
     await subscribe(visitor.node, visitor.endpoint)
     url, found = f"http://127.0.0.1:{visitor.node.port}/console", {}
     async with chromium.tab() as tab:

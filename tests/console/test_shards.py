@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from tests import programs
 from tests.api.keys import basic, keyed_gateway
 from tests.console.browser import AXE, Browser
 from tests.console.test_browser import faults
@@ -61,7 +62,7 @@ async def test_page_shows_placement_load_progress_and_failure(monkeypatch: pytes
 @pytest.mark.extended
 async def test_page_is_accessible_during_a_change(chromium: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     if not AXE.exists():
-        pytest.skip("axe-core is not installed")
+        programs.report_missing("axe-core")
     respond_with(monkeypatch, eventful())
     async with visited() as visitor, chromium.tab() as tab:
         monkeypatch.setattr(visitor.node.client, "status", lambda: status(("n1", None, "n4")))

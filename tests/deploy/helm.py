@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 
 import yaml
 
-from tests.deploy.programs import need
+from tests.programs import need
 
 CHART = Path(__file__).parents[2] / "deploy" / "helm" / "trimaran"
 NAMESPACE = "queues"

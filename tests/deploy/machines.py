@@ -6,25 +6,21 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
 from pathlib import Path
 
 import aiohttp
-import pytest
 
 from tests.chaos.network import Network
-from tests.chaos.tools import in_sandbox, obstacle, run
+from tests.chaos.tools import in_sandbox, need_sandbox, run
 from tests.processes.nodes import Node, eventually
 
 START_S = 120.0
 SCENARIO_S = 600
-_obstacle = cache(obstacle)
 
 
 def run_sandboxed(scenario: Callable, directory: Path, timeout_s: float = SCENARIO_S) -> None:
     """Run `await scenario(machines)` in new namespaces. Its processes, addresses and mounts end with it."""
-    if reason := _obstacle():
-        pytest.skip(reason)
+    need_sandbox()
     code = (
         f"import asyncio, sys, {scenario.__module__} as module; from {__name__} import Machines; "
         f"asyncio.run(module.{scenario.__name__}(Machines(sys.argv[1], sys.argv[2])))"

@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 from cyclopts import MissingArgumentError
 
-from tests.deploy import promtool
+from tests import programs
 from tests.deploy.alert_scenarios import SCENARIOS, Scenario
 from trimaran.cli.main import _app
 
@@ -42,7 +42,7 @@ def test_alerts_never_combine_the_clusters_of_two_namespaces() -> None:
 
 
 def test_alerts_fire_as_their_scenarios_expect(tmp_path: Path) -> None:
-    tool = promtool.need()
+    tool = programs.need("promtool")
     subprocess.run([tool, "check", "rules", RULES], capture_output=True, check=True)
     # promtool compares all annotations, so keep only the one whose template has logic.
     kept = {"TrimaranGivenUp": {"action": ALERTS["TrimaranGivenUp"]["annotations"]["action"]}}

@@ -17,7 +17,7 @@ import jsonschema
 import pytest
 import yaml
 
-from tests.deploy import programs
+from tests import programs
 from tests.deploy.image import DOCKERFILE, ENTRYPOINT, VARIABLES
 from tests.processes.nodes import eventually, free_ports
 from trimaran.node.config import FIELDS, load

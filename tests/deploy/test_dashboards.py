@@ -14,9 +14,9 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
+from tests import programs
 from tests.api.push_endpoint import pushing, report
 from tests.api.validated_requests import ask, receipts, send
-from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
 from tests.shards.offline import sharded_gateway
 from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
@@ -52,7 +52,9 @@ def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, 
     given = [{"series": name, "values": values} for name, values in series.items()]
     file = directory / "test.yml"
     file.write_text(yaml.safe_dump({"tests": [{"interval": "1m", "input_series": given, "promql_expr_test": checks}]}))
-    done = subprocess.run([promtool.need(), "test", "rules", file], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [programs.need("promtool"), "test", "rules", file], capture_output=True, text=True, check=False
+    )
     assert done.returncode == 0, done.stderr + done.stdout
 
 

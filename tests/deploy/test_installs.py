@@ -10,7 +10,7 @@ import pytest
 from tests.deploy.installing import FOLDERS, ROOT, build, copy_sources, install, node, packages
 
 pytestmark = pytest.mark.processes
-needs_git = pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
+needs_git = pytest.mark.needs("git")
 
 NEW_FILES = ("api/new/__init__.py", "storage/log/new/deeper/module.py", "trimaran/new/__init__.py")
 """Subpackages that no configuration names, one of them without `__init__.py`."""

@@ -9,7 +9,8 @@ import sys
 
 import pytest
 
-from tests.deploy import helm, programs
+from tests import programs
+from tests.deploy import helm
 from tests.deploy.machines import START_S, Machines, output, run_sandboxed
 from tests.deploy.pods import Pod
 from tests.manual.pages import ROOT, code_blocks

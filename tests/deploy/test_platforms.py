@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -85,15 +86,39 @@ def test_posix_commands_say_that_they_do_not_run_on_windows(command, monkeypatch
     assert "does not run on Windows" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("uname", "variables"), [("Darwin", {}), ("Linux", {"OS": "Windows_NT"})])
+each_other_system = pytest.mark.parametrize(("uname", "variables"), [("Darwin", {}), ("Linux", {"OS": "Windows_NT"})])
+
+
+def dry_run(target, uname, variables, folder):
+    """Run make without executing its recipes, on a system whose `uname` prints the given name."""
+    (folder / "uname").write_text(f"#!/bin/sh\necho {uname}\n")
+    (folder / "uname").chmod(0o755)
+    environment = os.environ | variables | {"PATH": f"{folder}:{os.environ['PATH']}"}
+    return call(environment, "make", "--dry-run", "--no-print-directory", target, cwd=ROOT)
+
+
+@each_other_system
 def test_make_run_says_that_nodes_need_linux_before_it_installs(uname, variables, tmp_path):
-    (tmp_path / "uname").write_text(f"#!/bin/sh\necho {uname}\n")
-    (tmp_path / "uname").chmod(0o755)
-    environment = os.environ | variables | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    done = call(environment, "make", "--dry-run", "--no-print-directory", "run", cwd=ROOT)
+    done = dry_run("run", uname, variables, tmp_path)
     assert (done.returncode, done.stdout) == (2, "")
     assert "Nodes need Linux" in done.stderr
     assert COMPOSE in done.stderr
+
+
+@each_other_system
+@pytest.mark.parametrize("target", ["check", "test", "test-setup", "chaos"])
+def test_make_gives_a_container_command_for_tests_before_it_installs(target, uname, variables, tmp_path):
+    done = dry_run(target, uname, variables, tmp_path)
+    assert (done.returncode, done.stdout) == (2, "")
+    (command,) = [shlex.split(line) for line in done.stderr.splitlines() if line.startswith("docker run ")]
+    assert f"{ROOT.resolve()}:/src" in command
+    assert command[-1].endswith(f"&& make {target}")
+
+
+def test_make_lint_works_on_macos(tmp_path):
+    done = dry_run("lint", "Darwin", {}, tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert "mypy --platform linux" in done.stdout
 
 
 def test_server_extra_leaves_out_uvloop_on_windows():

@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import json
-import os
 import shutil
 import signal
 import ssl
@@ -18,22 +17,15 @@ import pytest
 import pytest_asyncio
 from botocore.config import Config
 
+from tests import programs
 from tests.manual.pages import ROOT, code_blocks
 from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, Node, eventually, free_ports
 from trimaran.cli.main import run
 from trimaran.node.certificates import create_ca, issue
 
-PROGRAMS = {name: shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") for name in ("nginx", "haproxy")}
-PROXIES = [name for name, path in PROGRAMS.items() if path]
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.skipif(not PROXIES, reason="needs nginx or haproxy, from the packages of those names"),
-]
-each_proxy = pytest.mark.parametrize(
-    "proxy",
-    [pytest.param(name, marks=pytest.mark.skipif(not path, reason=f"needs {name}")) for name, path in PROGRAMS.items()],
-)
+PROXIES = ("nginx", "haproxy")
+pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs(*PROXIES)]
+each_proxy = pytest.mark.parametrize("proxy", PROXIES)
 START_S = 90.0
 NGINX_MAIN = """daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
 http {
@@ -91,7 +83,7 @@ class Site:
             text = text.replace(listen, on_loopback.format(url.removeprefix("https://")))
             text = text.replace("10.0.0.", "127.0.0.").replace(":7700", f":{self._http}")
             (directory / file).write_text(text.replace("/etc/ssl", str(directory)))
-            self._start(name, PROGRAMS[name], *arguments)
+            self._start(name, programs.need(name), *arguments)
 
     def _start(self, name: str, *argv) -> Node:
         process = Node(name, self._directory, self._directory / f"{name}.log", http="", raft="")

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -23,8 +22,8 @@ from trimaran.node.config import Config
 from trimaran.node.notify import Notifier
 from trimaran.node.serve import STOP_MARGIN_S
 
-needs_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze, from systemd")
-needs_strace = pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+needs_systemd = pytest.mark.needs("systemd-analyze")
+needs_strace = pytest.mark.needs("strace")
 NAMES = sorted(path.name for path in UNITS.iterdir())
 
 

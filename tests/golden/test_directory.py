@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from contextlib import closing
 from pathlib import Path
@@ -50,7 +49,7 @@ async def test_golden_directory_delivers_every_message_once(level, tmp_path):
         assert sorted(delivered[name]) == sorted(bodies)
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="the independent implementation needs Node.js")
+@pytest.mark.needs("node")
 def test_independent_implementation_decrypts_the_golden_directory_by_its_documented_format(tmp_path):
     archive.extract(directory.path_of(directory.ENCRYPTED), tmp_path)
     store = tmp_path / "n1/shard-0/store"

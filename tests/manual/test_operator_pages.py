@@ -5,7 +5,6 @@ The steps that change the host (creating a user, installing with pip, systemctl)
 
 import base64
 import re
-import shutil
 import ssl
 from collections.abc import Iterator
 from contextlib import closing
@@ -46,7 +45,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 @pytest.mark.processes
-@pytest.mark.skipif(shutil.which("curl") is None, reason="the pages use curl")
+@pytest.mark.needs("curl")
 async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -> None:
     await deploy(site)
     await renew_certificate(site)

@@ -1,14 +1,12 @@
 import pytest
 
-from tests.outbox.postgres import Postgres, obstacle
+from tests.outbox.postgres import Postgres
 from tests.outbox.shop import Shop
 from trimaran.testing import InMemoryCluster
 
 
 @pytest.fixture(scope="module")
 def postgres(tmp_path_factory):
-    if reason := obstacle("initdb"):
-        pytest.skip(reason)
     with Postgres(tmp_path_factory.mktemp("postgres")) as server:
         yield server
 

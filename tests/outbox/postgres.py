@@ -1,67 +1,28 @@
-"""Installs and runs PostgreSQL and PgBouncer on loopback. `make test` installs them.
-
-They are extracted from Debian's packages, because installing those would start servers.
-"""
+"""Runs PostgreSQL and PgBouncer on loopback. `make test-setup` unpacks them."""
 
 import os
-import re
-import shutil
 import signal
 import subprocess
-import sys
 import time
 from contextlib import suppress
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from uuid import uuid4
 
 import psycopg
+import pytest
 
+from tests import programs
 from tests.processes.nodes import POLL_S, WAIT_TIMEOUT_S, free_ports
 
-OWN = Path(sys.prefix) / "postgres"
-ROOTS = (Path("/"), OWN)
-PACKAGES = {"initdb": "postgresql", "pgbouncer": "pgbouncer"}
-INSTALL_S = 300
 NOT_ROOT = ("unshare", "--user", "--map-user=65534", "--map-group=65534") if os.geteuid() == 0 else ()
 """Both programs refuse to run as root. In a user namespace they have another id, and can still use our directories."""
 
 
-def find(program):
-    patterns = (f"usr/lib/postgresql/*/bin/{program}", f"usr/sbin/{program}")
-    found = [path for root in ROOTS for pattern in patterns for path in root.glob(pattern)]
-    return max(found) if found else shutil.which(program)
-
-
-def obstacle(program):
-    """Return the reason why a program cannot run here, or None."""
-    if find(program) is None:
-        return f"this needs {PACKAGES[program]}: python -m tests.outbox.postgres"
+def need(program):
+    """Return the path of a program, or end the calling test if it cannot run here."""
+    path = programs.need(program)
     if subprocess.run([*NOT_ROOT, "true"], check=False).returncode:
-        return f"{PACKAGES[program]} does not run as root, and user namespaces are not available"
-    return None
-
-
-def install():
-    missing = [package for program, package in PACKAGES.items() if find(program) is None]
-    if not missing or shutil.which("apt-get") is None:
-        return
-    sys.stderr.write(f"==> getting {' and '.join(missing)}\n")
-    with TemporaryDirectory() as place:
-
-        def run(*argv, check=True):
-            return subprocess.run(
-                argv, cwd=place, capture_output=True, text=True, timeout=INSTALL_S, check=check
-            ).stdout
-
-        try:
-            run("apt-get", "-q", "update", check=False)
-            plan = run("apt-get", "--simulate", "install", "--no-install-recommends", *missing)
-            run("apt-get", "-q", "download", *re.findall(r"^Inst (\S+)", plan, re.MULTILINE))
-            for package in Path(place).glob("*.deb"):
-                run("dpkg-deb", "-x", package, OWN)
-        except (OSError, subprocess.SubprocessError) as error:
-            sys.stderr.write(f"==> that failed, so some tests of the outbox will be skipped: {error}\n")
+        pytest.skip(f"{program} does not run as root, and user namespaces are not available")
+    return path
 
 
 class Server:
@@ -73,9 +34,8 @@ class Server:
         return f"postgresql://shop@127.0.0.1:{self.port}/{database}"
 
     def _spawn(self, program, *arguments):
-        environment = os.environ | {"LD_LIBRARY_PATH": ":".join(map(str, OWN.glob("usr/lib/*-linux-*")))}
         with self._log.open("ab") as log:
-            return subprocess.Popen([*NOT_ROOT, find(program), *arguments], stdout=log, stderr=log, env=environment)
+            return subprocess.Popen([*NOT_ROOT, need(program), *arguments], stdout=log, stderr=log)
 
     def start(self):
         self._process, deadline_s = self._spawn(*self.command), time.monotonic() + WAIT_TIMEOUT_S
@@ -130,7 +90,3 @@ class PgBouncer(Server):
             "server_round_robin = 1\nserver_login_retry = 1\n"
         )
         self.command = ("pgbouncer", config)
-
-
-if __name__ == "__main__":
-    install()

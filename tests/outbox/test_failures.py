@@ -14,7 +14,7 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 
-from tests.outbox.postgres import PgBouncer, obstacle
+from tests.outbox.postgres import PgBouncer
 from tests.outbox.shop import TRIMARAN, bodies, only_postgres, only_sqlite, started, until
 from tests.processes.nodes import Cluster
 from trimaran import AsyncClient
@@ -145,9 +145,8 @@ def write_orders(shop, seed, stop):
 @only_postgres
 @pytest.mark.extended
 @pytest.mark.processes
+@pytest.mark.needs("pgbouncer")
 async def test_outbox_matches_the_database_after_crashes_of_relays_postgres_and_nodes(shop, postgres, tmp_path):
-    if reason := obstacle("pgbouncer"):
-        pytest.skip(reason)
     shop.sql("CREATE TABLE customers AS SELECT generate_series(0, 3) AS id, 0 AS orders")
 
     async def progress():

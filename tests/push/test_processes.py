@@ -138,8 +138,8 @@ async def test_own_ports_are_refused_and_different_allow_lists_are_reported(tmp_
         assert [each.pusher() is not None for each in cluster.nodes.values()] == [True, False, False]
 
 
-@pytest.mark.skipif(npm.skip_reason() is not None, reason=str(npm.skip_reason()))
 async def test_validator_of_aws_accepts_https_deliveries_to_a_boto3_subscription(tmp_path, monkeypatch):
+    npm.need()
     place, tls = Place(tmp_path / "ca"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(place.cert, place.key)
     for variable in ("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"):

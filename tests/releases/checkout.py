@@ -22,6 +22,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import programs
 from tests.processes.nodes import Node
 
 HERE = Path(__file__).resolve().parent
@@ -85,6 +86,7 @@ def checkout(name: str) -> Checkout:
         fcntl.flock(lock, fcntl.LOCK_EX)
         complete = tree / "complete"
         if not complete.exists():
+            programs.need("git")
             if reason := missing_history(release):
                 pytest.skip(reason)
             shutil.rmtree(tree, ignore_errors=True)

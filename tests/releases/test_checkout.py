@@ -42,11 +42,10 @@ def test_checkout_does_not_borrow_a_missing_module_from_the_working_tree():
     assert not imports_the_client(checkout("4dba0a8"))
 
 
+@pytest.mark.needs("git")
 def test_missing_history_is_explained_with_a_remedy(tmp_path):
     release = RELEASES["1ee666e"]
-    if "not installed" in (reason := missing_history(release, tmp_path)):
-        pytest.skip(reason)
-    assert "full `git clone`" in reason
+    assert "full `git clone`" in missing_history(release, tmp_path)
 
     def git(*arguments):
         identity = ("-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false")

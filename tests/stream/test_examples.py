@@ -1,7 +1,6 @@
 """The examples in docs/use/streams.md, in Node.js and in Chromium."""
 
 import asyncio
-import shutil
 from pathlib import Path
 
 import pytest
@@ -27,7 +26,7 @@ CLIENT, SCRIPT, PAGE = (
 KEY = "TRIBROWSERBROWSER001"
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
+@pytest.mark.needs("node")
 async def test_node_example_sends_receives_and_acks(node: Gateway, tmp_path: Path) -> None:
     await ask(node, "PUT", "/v1/queues/orders", {})
     (tmp_path / "stream.mjs").write_text(CLIENT)

@@ -1,4 +1,4 @@
-"""Find or install OpenTofu and the AWS provider, and run them without access to any host but one node."""
+"""Finds OpenTofu and the AWS provider, and runs them without access to any host but one node."""
 
 from __future__ import annotations
 
@@ -9,32 +9,30 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 PACKAGES = ("opentofu=1.11.5", "terraform-provider-aws=6.46.0")
 PREFIX = Path(sys.prefix) / "terraform"
 """Where micromamba installs the packages."""
 COMMAND_TIMEOUT_S = 600
 
 MISSING = """\
-make test-terraform needs {missing}. Either:
-- install micromamba, and this target installs {packages} from conda-forge (1.5 GB); or
+This test needs OpenTofu or Terraform, with the AWS provider. Either:
+- install micromamba, and `make test-terraform` installs them from conda-forge (1.5 GB); or
 - put tofu or terraform on the PATH, and set PROVIDER_MIRROR to a directory filled by `tofu providers mirror`."""
 
 
-def find_tools() -> tuple[Path, Path]:
-    """Return the program and the provider's directory in a filesystem mirror. Exits if either is unavailable."""
+def find_tools() -> tuple[Path, Path] | None:
+    """Return the program and the provider's directory in a filesystem mirror, or None if either is missing."""
     found = shutil.which("tofu") or shutil.which("terraform")
     program = Path(found) if found else None
     mirror = os.environ.get("PROVIDER_MIRROR") or (program and program.parent.parent / "plugins")
     provider = _provider_in(Path(mirror)) if mirror else None
     if program and provider:
         return program, provider
-    if not _provider_in(PREFIX / "plugins") and shutil.which("micromamba"):
-        create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(PREFIX), "--override-channels"]
-        subprocess.run([*create, "--channel", "conda-forge", *PACKAGES], check=True)
     if provider := _provider_in(PREFIX / "plugins"):
         return PREFIX / "bin" / "tofu", provider
-    missing = "the AWS provider" if program else "OpenTofu or Terraform, with the AWS provider"
-    sys.exit(MISSING.format(missing=missing, packages=" and ".join(PACKAGES)))
+    return None
 
 
 def _provider_in(mirror: Path) -> Path | None:
@@ -45,7 +43,7 @@ class Terraform:
     """A working directory whose commands use only a local provider mirror and the node at `endpoint`."""
 
     def __init__(self, home: Path, endpoint: str, *sources: Path) -> None:
-        self._program, provider = find_tools()
+        self._program, provider = find_tools() or pytest.fail(MISSING, pytrace=False)
         self._directory = home / "configuration"
         self._directory.mkdir()
         for source in sources:
@@ -82,7 +80,3 @@ class Terraform:
         sys.stdout.write(output.decode())
         assert process.returncode == 0, f"{command} exited with {process.returncode}"
         return output.decode()
-
-
-if __name__ == "__main__":
-    sys.stdout.write("==> using {} with the provider in {}\n".format(*find_tools()))

@@ -8,8 +8,8 @@ import sys
 import aiohttp
 
 from tests.deploy.machines import START_S, Machines, output
-from tests.deploy.programs import need
 from tests.processes.nodes import eventually
+from tests.programs import need
 
 URL = "https://127.0.0.1:6443"
 _ETCD = "http://127.0.0.1:2379"

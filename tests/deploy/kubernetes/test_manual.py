@@ -16,10 +16,10 @@ from tests.deploy.helm import CHART, NAMESPACE, render
 from tests.deploy.kubernetes.control_plane import ControlPlane
 from tests.deploy.kubernetes.kubelet import CORE, Kubelet
 from tests.deploy.machines import START_S, Machines, output, run_sandboxed
-from tests.deploy.programs import need
 from tests.deploy.test_networks import SERVICE, created_key, receive, send
 from tests.manual.pages import ROOT, code_blocks
 from tests.processes.nodes import eventually
+from tests.programs import need
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 BLOCKS = code_blocks((ROOT / "docs/operate/kubernetes.md").read_text())

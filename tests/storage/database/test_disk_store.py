@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from tests import programs
 from tests.storage.database.disk_helpers import BYTES_MAX, opened
 from tests.storage.harness import (
     add_chunk,
@@ -277,8 +278,7 @@ COMMITS = """
 
 def traced(directory: Path, *options: str) -> tuple[str, list[str]]:
     """Run a process that commits five times, and return its output and its relevant system calls."""
-    if shutil.which("strace") is None:
-        pytest.skip("strace is not installed")
+    programs.need("strace")
     log = directory / "trace"
     command = [
         "strace",

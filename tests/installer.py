@@ -1,0 +1,192 @@
+"""Installs the programs and files that tests need, after listing them. `make test-setup` runs this; pytest never does.
+
+A failed step is reported, and the remaining steps still run. The tests that lack something then say so.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tarfile
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import partial
+from importlib.metadata import version
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests import programs
+from tests.clients import npm, suites
+from tests.terraform import tools as terraform
+
+LOCK = Path(__file__).parents[1] / "requirements.lock"
+COMMAND_TIMEOUT_S = 900
+EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", *suites.FILES)
+"""The names of all that `make test` and `make test-extended` need."""
+COMPILED_PACKAGE = re.compile(r"^Inst (\S+) .*\[(?!all\])\w+\]\)", re.MULTILINE)
+"""Matches a package in apt's plan, unless it is for all processors. Those hold service scripts and web pages."""
+LAUNCHER = """\
+#!/bin/sh
+root="${{0%/*}}/../{folder}"
+LD_LIBRARY_PATH="{libraries}" exec "$root/{program}" "$@"
+"""
+
+
+@dataclass(frozen=True)
+class Step:
+    """One installation. `obstacle` says why it is impossible on this machine, and is empty otherwise."""
+
+    description: str
+    action: Callable[[], object]
+    obstacle: str
+
+
+def run(*argv: str | Path, cwd: Path | None = None) -> str:
+    """Run a command that must succeed, and return its output."""
+    environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
+    return subprocess.run(
+        argv, cwd=cwd, env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True
+    ).stdout
+
+
+def install_system_wide(packages: list[str]) -> None:
+    apt = ("apt-get", "--quiet", "--option", "DPkg::Lock::Timeout=60")
+    run(*apt, "update")
+    run(*apt, "install", "--yes", "--no-install-recommends", *packages)
+
+
+def unpack(packages: list[str]) -> None:
+    """Unpack Debian packages, each with the dependencies that the machine lacks. Private package lists need no root."""
+    with TemporaryDirectory() as name:
+        scratch = Path(name)
+        (scratch / "lists/partial").mkdir(parents=True)
+        apt = ("apt-get", "--quiet", "--option", f"Dir::State::Lists={scratch}/lists", "--option", f"Dir::Cache={name}")
+        run(*apt, "update")
+        for package in packages:
+            plan = run(*apt, "--simulate", "install", "--reinstall", "--no-install-recommends", package)
+            archives = scratch / package
+            archives.mkdir()
+            run(*apt, "download", *COMPILED_PACKAGE.findall(plan), cwd=archives)
+            programs.folder(package).mkdir(parents=True, exist_ok=True)
+            for archive in archives.glob("*.deb"):
+                run("dpkg-deb", "--extract", archive, programs.folder(package))
+            write_launchers(package)
+
+
+def write_launchers(package: str) -> None:
+    """Write a script for each program of an unpacked package, which starts it with the unpacked libraries."""
+    root = programs.folder(package)
+    places = [*root.glob("lib/*-linux-*"), *root.glob("usr/lib/*-linux-*"), root / "usr/lib"]
+    libraries = ":".join(f"$root/{place.relative_to(root)}" for place in places)
+    (programs.HOME / "bin").mkdir(exist_ok=True)
+    for program in (program for program, source in programs.UNPACKED.items() if source == package):
+        found = programs.find_under(root, program)
+        if found is None:
+            raise FileNotFoundError(f"the package {package} does not contain {program}")
+        script = programs.HOME / "bin" / program
+        script.write_text(LAUNCHER.format(folder=root.name, libraries=libraries, program=Path(found).relative_to(root)))
+        script.chmod(0o755)
+
+
+def install_from_conda(prefix: Path, *packages: str) -> None:
+    channel = ("--override-channels", "--channel", "conda-forge")
+    run("micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
+
+
+def install_javascript() -> None:
+    run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error", cwd=npm.PLACE)
+
+
+def download_suite(package: str) -> None:
+    """Extract a framework's tests from the source distribution of its locked version."""
+    locked = re.search(rf"^{package}=={re.escape(version(package))} (?:.*\\\n)+.*", LOCK.read_text(), re.MULTILINE)
+    if locked is None:
+        raise FileNotFoundError(f"{LOCK.name} does not list {package} {version(package)}")
+    with TemporaryDirectory() as scratch:
+        wanted = Path(scratch, "wanted.txt")
+        wanted.write_text(locked[0])
+        options = ("--no-deps", "--no-binary", ":all:", "--no-build-isolation", "--require-hashes")
+        run(sys.executable, "-m", "pip", "download", *options, "--requirement", wanted, "--dest", scratch)
+        with tarfile.open(next(Path(scratch).glob("*.tar.gz"))) as source:
+            for file in suites.FILES[package]:
+                target = suites.place(package, file)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                target.write_bytes(source.extractfile(f"{package}-{version(package)}/{file}").read())
+
+
+def requires(program: str) -> str:
+    """Return the obstacle for a step that runs `program`."""
+    return "" if shutil.which(program) else f"this needs {program}"
+
+
+def plan(names: Collection[str]) -> list[Step]:
+    """Return the steps that install those of `names` that are missing."""
+    steps = []
+    home = os.path.relpath(programs.HOME)
+
+    def missing(table: dict[str, str]) -> list[str]:
+        lacking = (table[name] for name in names if name in table and programs.find(name) is None)
+        return sorted({package for packages in lacking for package in packages.split()})
+
+    if packages := missing(programs.SYSTEM):
+        obstacle = requires("apt-get") or ("" if os.geteuid() == 0 else "this needs root")
+        description = f"{', '.join(packages)}: system-wide, with apt-get"
+        steps.append(Step(description, partial(install_system_wide, packages), obstacle))
+    if packages := missing(programs.UNPACKED):
+        description = f"{', '.join(packages)}: Debian packages, unpacked into {home}"
+        steps.append(Step(description, partial(unpack, packages), requires("apt-get")))
+    # The machine's own copy of such a program does not count, because the tests are written for these versions.
+    wanted = {package for name, package in programs.CONDA.items() if name in names}
+    for package in sorted(package for package in wanted if not (programs.folder(package) / "bin").exists()):
+        action = partial(install_from_conda, programs.folder(package), package)
+        steps.append(Step(f"{package}: from conda-forge, into {home}", action, requires("micromamba")))
+    if "javascript" in names and not npm.is_installed():
+        description = f"the AWS SDK for JavaScript and axe: from npm, into {os.path.relpath(npm.PLACE)}"
+        obstacle = requires("npm") if npm.has_node() else f"this needs Node.js {npm.NODE_MIN} or newer"
+        steps.append(Step(description, install_javascript, obstacle))
+    for package, files in suites.FILES.items():
+        if package in names and not all(suites.place(package, file).exists() for file in files):
+            description = f"the tests of {package}: from PyPI, into {os.path.relpath(suites.HOME)}"
+            steps.append(Step(description, partial(download_suite, package), ""))
+    if "terraform" in names and terraform.find_tools() is None:
+        description = f"{', '.join(terraform.PACKAGES)}: from conda-forge, into {os.path.relpath(terraform.PREFIX)}"
+        action = partial(install_from_conda, terraform.PREFIX, *terraform.PACKAGES)
+        steps.append(Step(description, action, requires("micromamba")))
+    return steps
+
+
+def announce(heading: str, lines: list[str]) -> None:
+    if lines:
+        sys.stderr.write(f"==> {heading}\n" + "".join(f"    {line}\n" for line in lines))
+
+
+def carry_out(steps: list[Step]) -> None:
+    """List all steps, and then run the possible ones."""
+    possible = [step for step in steps if not step.obstacle]
+    announce("these will be installed for the tests:", [step.description for step in possible])
+    announce(
+        "these cannot be installed, so their tests cannot run:",
+        [f"{step.description} ({step.obstacle})" for step in steps if step.obstacle],
+    )
+    for step in possible:
+        sys.stderr.write(f"==> installing {step.description}\n")
+        try:
+            step.action()
+        except (OSError, subprocess.SubprocessError) as error:
+            details = error.stderr if isinstance(error, subprocess.CalledProcessError) else ""
+            announce("that failed, so some tests cannot run:", [str(error), *details.splitlines()[-10:]])
+
+
+def main() -> None:
+    groups = {"all": EVERYTHING, "chaos": tuple(programs.CHAOS), "terraform": ("terraform",)}
+    parser = argparse.ArgumentParser(prog="python -m tests.installer", description=__doc__)
+    parser.add_argument("names", nargs="+", choices=(*groups, *EVERYTHING), help="groups or single programs")
+    carry_out(plan({member for name in parser.parse_args().names for member in groups.get(name, (name,))}))
+
+
+if __name__ == "__main__":
+    main()

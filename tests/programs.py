@@ -1,0 +1,96 @@
+"""Finds the external programs that tests run, and decides what a missing one means. `tests.installer` installs them."""
+
+from __future__ import annotations
+
+import os
+import platform
+import shutil
+import sys
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+
+REQUIRE_VARIABLE = "TRIMARAN_TEST_REQUIRE_PROGRAMS"
+"""If this environment variable is set, as in CI, a missing program fails its tests instead of skipping them."""
+HOME = Path(sys.prefix, "programs")
+"""Each package has a folder here. The scripts in `bin/` start unpacked Debian programs with their libraries."""
+
+UNPACKED = {
+    "haproxy": "haproxy",
+    "initdb": "postgresql",
+    "nginx": "nginx",
+    "pgbouncer": "pgbouncer",
+    "postgres": "postgresql",
+    "promtool": "prometheus",
+    "uwsgi-core": "uwsgi-plugin-python3",
+}
+"""Programs from Debian packages that are unpacked into `HOME`. Installing the packages would start servers."""
+
+CONDA = {
+    "docker-compose": "docker-compose=5.5.1",
+    "etcd": "etcd=3.4.16",
+    "helm": "kubernetes-helm=4.2.0",
+    "kube-apiserver": "kubernetes-server=1.34.3",
+    "kube-controller-manager": "kubernetes-server=1.34.3",
+    "kubectl": "kubernetes-client=1.34.3",
+}
+"""Programs from conda-forge, which micromamba installs into `HOME`."""
+CONDA_PROCESSOR = "x86_64"
+"""The only processor for which CI can get those versions."""
+
+CHAOS = {
+    "ip": "iproute2",
+    "losetup": "mount",
+    "mkfs.ext4": "e2fsprogs",
+    "nft": "nftables",
+    "nsenter": "util-linux",
+    "strace": "strace",
+    "unshare": "util-linux",
+}
+SYSTEM = CHAOS | {
+    "chromium": "chromium fonts-dejavu-core",
+    "curl": "curl",
+    "git": "git",
+    "systemd-analyze": "systemd",
+}
+"""Programs from Debian packages that are installed system-wide, because scripts or the programs expect them there."""
+
+
+def folder(package: str) -> Path:
+    """Return the folder in which a package is unpacked."""
+    return HOME / package.replace("=", "-")
+
+
+def find_under(root: Path, program: str) -> str | None:
+    """Return the path of a program in a tree with Debian's layout, or None."""
+    places = [*sorted(root.glob("usr/lib/postgresql/*/bin"), reverse=True), root / "usr/sbin", root / "usr/bin"]
+    return shutil.which(program, path=os.pathsep.join(map(str, places)))
+
+
+def find(program: str) -> str | None:
+    """Return the path of a program, or None. The copy from `make test-setup` takes precedence over the machine's."""
+    own = folder(CONDA[program]) if program in CONDA else HOME
+    if found := shutil.which(program, path=own / "bin"):
+        return found
+    if program in UNPACKED:
+        return find_under(Path("/"), program) or shutil.which(program)
+    if program == "chromium":
+        return shutil.which(program) or shutil.which("google-chrome")
+    return shutil.which(program)
+
+
+def need(program: str) -> str:
+    """Return the path of a program, or end the test. The marker `needs` does this before the fixtures start."""
+    found = find(program)
+    if found is None and program in CONDA and platform.machine() != CONDA_PROCESSOR:
+        pytest.skip(f"{program} is missing, and `make test-setup` may not find it for {platform.machine()}")
+    return found or report_missing(program)
+
+
+def report_missing(name: str) -> NoReturn:
+    """End a test that lacks a program or a download: fail it in CI, and skip it elsewhere."""
+    reason = f"{name} is missing: run `make test-setup`"
+    if os.environ.get(REQUIRE_VARIABLE):
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)
