@@ -198,3 +198,4 @@ lock: ## Regenerate the lock files; needs uv (UPGRADE)
 
 clean: ## Delete the environment, caches, builds and the data of `make run`
 	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis trimaran-data
+	rm -rf tests/clients/npm/node_modules

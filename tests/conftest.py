@@ -15,7 +15,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import programs
+from tests.fast import pytest_addoption, pytest_collection_modifyitems, pytest_ignore_collect
 from tests.scratch import prefer_memory
+
+__all__ = ["pytest_addoption", "pytest_collection_modifyitems", "pytest_ignore_collect"]
 
 prefer_memory()
 

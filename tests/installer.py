@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tarfile
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import version
@@ -53,9 +54,15 @@ def run(*argv: str | Path, cwd: Path | None = None) -> str:
     ).stdout
 
 
+def update_lists(apt: tuple[str, ...]) -> None:
+    """Update apt's package lists. An unreachable repository matters only if a later step needs it."""
+    with suppress(subprocess.CalledProcessError):
+        run(*apt, "update")
+
+
 def install_system_wide(packages: list[str]) -> None:
     apt = ("apt-get", "--quiet", "--option", "DPkg::Lock::Timeout=60")
-    run(*apt, "update")
+    update_lists(apt)
     run(*apt, "install", "--yes", "--no-install-recommends", *packages)
 
 
@@ -65,7 +72,7 @@ def unpack(packages: list[str]) -> None:
         scratch = Path(name)
         (scratch / "lists/partial").mkdir(parents=True)
         apt = ("apt-get", "--quiet", "--option", f"Dir::State::Lists={scratch}/lists", "--option", f"Dir::Cache={name}")
-        run(*apt, "update")
+        update_lists(apt)
         for package in packages:
             plan = run(*apt, "--simulate", "install", "--reinstall", "--no-install-recommends", package)
             archives = scratch / package
