@@ -14,7 +14,11 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import programs
+from tests.fast import pytest_addoption, pytest_collection_modifyitems, pytest_ignore_collect
 from tests.scratch import prefer_memory
+
+__all__ = ["pytest_addoption", "pytest_collection_modifyitems", "pytest_ignore_collect"]
 
 prefer_memory()
 
@@ -39,6 +43,14 @@ def pytest_collection() -> Iterator[None]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Look for the programs that the marker `needs` names, before any fixture starts."""
+    for marker in item.iter_markers("needs"):
+        for program in marker.args:
+            programs.need(program)
 
 
 @pytest.hookimpl(wrapper=True)
