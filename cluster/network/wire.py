@@ -87,9 +87,10 @@ class MemberReport(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ScrubReport(msgspec.Struct, frozen=True):
-    """One replica's scrub results since its process started. Times are in cluster milliseconds, or 0 for never.
+    """One replica's scrub results since its process started. Times are in milliseconds, or 0 for never.
 
-    `bytes` counts the bytes verified. `began_ms` and `ended_ms` refer to the last complete pass. `disagreement` is set
+    `bytes` counts the bytes verified. `ended_ms` is the date at which the last complete pass ended. `began_ms` is its
+    start in cluster time, which ignores steps of the clocks: compare it only with `asked_ms`. `disagreement` is set
     if the replicas' states differ and no majority agrees. `ailing` maps each replica known to be damaged to the cause.
     `damaged_messages` counts the stored messages that are damaged on every replica. `known_finding` is the result of a
     check that keeps failing although no repair helps. The replica serves in spite of both.

@@ -390,7 +390,7 @@ class Fleet(Cluster):
                 return any(scrub["repairs"] != before[name]["repairs"] for name, scrub in now.items())
 
             def behind(now: dict[str, Any]) -> list[str]:
-                return [name for name, scrub in now.items() if not last_ms < scrub["began_ms"] <= scrub["ended_ms"]]
+                return [name for name, scrub in now.items() if scrub["began_ms"] <= last_ms]
 
             async def has_ended() -> bool:
                 now = await scrubs()

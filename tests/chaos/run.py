@@ -169,6 +169,8 @@ class Run:
                         violations.append(f"state: the replicas of shard {shard} differ: {digests}")
             except AssertionError as error:
                 violations.append(f"liveness: {error}")
+                for task in (*self.timers.tasks, *self.returning.tasks):
+                    task.cancel()
             violations += [f"node: {trouble}" for trouble in fleet.trouble + fleet.defects()]
             violations += self.timers.check(drained=is_drained) + check_extensions(self.returning.extensions)
             self.safeguards = {event: fleet.times_logged(event) for event in SAFEGUARDS}

@@ -324,3 +324,15 @@ def test_calendar_waits_for_the_end_of_an_upgrade_and_the_difference_is_reported
     cluster.do(RaiseLevel(CALENDAR_LEVEL))
     cluster.run(0.5)
     assert abs(calendar_error_ms(cluster)) < 100
+
+
+def test_scrub_after_a_step_back_begins_later_than_the_one_before_and_ends_at_the_corrected_date():
+    cluster, reports = started(), []
+    for step_ms in (0, -HOUR_MS):
+        step(cluster, step_ms)
+        cluster.run(2.0)
+        cluster.replicas[cluster.leader].scrub.request_pass()
+        cluster.run(2.0)
+        reports.append(cluster.replicas["a"].report().scrub)
+    assert 0 < reports[0].began_ms < reports[1].began_ms
+    assert wall_ms(cluster) - 3000 < reports[1].ended_ms <= wall_ms(cluster)
