@@ -18,7 +18,6 @@ from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_existing_name, parse, too_large
 from trimaran.api.native.messages.receive import receive_of
 from trimaran.api.stream import frames
-from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.pools import PIECE_BYTES, Pools, Source
 from trimaran.api.stream.streams import OpenStream, Streams
 from trimaran.api.stream.subscriptions import StreamSubscription, Subscriptions
@@ -65,13 +64,13 @@ class Stream(OpenStream):
 
     def handle(self, batch: list[frames.Frame]) -> None:
         """See `Channel`."""
-        if self.shared is None:
+        shared = self.shared
+        if shared is None:
             if not batch or type(batch[0]) is not frames.Auth:
                 raise StreamError(CloseCode.UNAUTHORIZED, no_key())
             self.suspend(is_suspended=True)
             self._streams.start(self._sign_in(batch[0], batch[1:]))
             return
-        caller, batcher, pools = self.shared
         for frame in batch:
             if type(frame) is frames.Credit:
                 subscription = self.subscriptions.get(frame.subscription)
@@ -82,11 +81,11 @@ class Stream(OpenStream):
             elif isinstance(frame, frames.Request):
                 if self._streams.is_closing:
                     error = ClusterError("not_done", SHUTTING_DOWN)
-                    self.write("error", frame.id, caller.refuse("STREAM", error, time.monotonic()))
+                    self.write("error", frame.id, shared.caller.refuse("STREAM", error, time.monotonic()))
                 else:
-                    batcher.start_request(self, frame)
+                    shared.batcher.start_request(self, frame)
             elif type(frame) is frames.Subscribe:
-                self._subscribe(caller, pools, frame)
+                self._subscribe(shared.pools, frame)
             else:
                 if type(frame) is frames.Unsubscribe and (ended := self.subscriptions.unsubscribe(frame.subscription)):
                     self._streams.departures.add(ended, ends_leases=False)
@@ -108,8 +107,9 @@ class Stream(OpenStream):
             self.write("error", frame.id, problem.document)
             self.close(CloseCode.UNAUTHORIZED if problem.status == 401 else CloseCode.TRY_AGAIN, problem)
 
-    def _subscribe(self, caller: Caller, pools: Pools, frame: frames.Subscribe) -> None:
+    def _subscribe(self, pools: Pools, frame: frames.Subscribe) -> None:
         """Register a subscription at once, so that the next frames can refer to it, and check it in a task."""
+        caller = pools.caller
         try:
             if self._streams.is_draining:
                 raise ClusterError("not_done", SHUTTING_DOWN)

@@ -7,7 +7,8 @@ import contextlib
 import time
 from abc import abstractmethod
 from collections.abc import Coroutine
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from aiohttp import web
 
@@ -36,7 +37,8 @@ SILENCE_CHECK_ROUNDS = 3
 """Only every third check looks at each stream, which takes milliseconds if there are thousands."""
 
 
-class Shared(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Shared:
     """The objects that the streams of one caller share."""
 
     caller: Caller
@@ -126,7 +128,7 @@ class Streams:
 
     def check_callers(self) -> None:
         """Close the streams whose keys are no longer valid, even if they are idle."""
-        for caller, _, _ in self._callers.values():
+        for caller in (each.caller for each in self._callers.values()):
             if (
                 not caller.is_current()
                 and caller.client.shard_0.access_index() is not None
