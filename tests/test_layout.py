@@ -237,6 +237,19 @@ def test_each_line_has_one_assignment() -> None:
     assert not crowded, "write one assignment on each line"
 
 
+def test_nothing_is_raised_in_a_handler_of_an_exception_group() -> None:
+    """Python 3.11.2, which Debian 12 has, wraps such an error in another group, so its own handlers miss it."""
+    sources = [path for path in {*SOURCES, *(ROOT / "trimaran").rglob("*.py")} if "except*" in path.read_text()]
+    statements = [(path, node) for path in sources for node in ast.walk(tree_of(path)) if isinstance(node, ast.TryStar)]
+    assert not [
+        f"{name_of(path)}:{node.lineno}"
+        for path, statement in statements
+        for handler in statement.handlers
+        for node in ast.walk(handler)
+        if isinstance(node, ast.Raise)
+    ]
+
+
 def test_nothing_is_unpickled() -> None:
     assert not [path for path in SOURCES if {"pickle", "marshal", "shelve"} & tops(path)]
 
