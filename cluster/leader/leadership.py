@@ -55,7 +55,6 @@ from trimaran.storage.operations.entry import (
     encode_item,
     is_query,
 )
-from trimaran.storage.operations.messages import MessageStatus
 from trimaran.storage.operations.receive import Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
@@ -64,13 +63,11 @@ from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLea
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.topics import PreviewPublish
 from trimaran.storage.operations.traits import QueueLayout
-from trimaran.storage.operations.workflows.queries import WorkflowInfo
 from trimaran.storage.placement import find_ownership
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.shards import is_misrouted
-from trimaran.storage.work.workflows import waiter_id
 
 
 class _Proposal(msgspec.Struct):
@@ -381,11 +378,9 @@ class Leadership:
         elif receive is None:
             assert is_query(request.operation)
             outcome, block = answer(self._store, request.operation)
-            if type(outcome) is MessageStatus and not outcome.is_end and self._monotonic() < deadline_s(request):
-                self.completion_waiters.park(request, outcome.message_id)
-                return True
-            if type(outcome) is WorkflowInfo and outcome.is_pending and self._monotonic() < deadline_s(request):
-                self.completion_waiters.park(request, waiter_id(outcome.workflow))
+            awaited_id = None if type(outcome) is Refused else operation.awaited_id(outcome)
+            if awaited_id is not None and self._monotonic() < deadline_s(request):
+                self.completion_waiters.park(request, awaited_id)
                 return True
             if type(outcome) is RegistrationList:
                 waiting = self.receives.dispatcher.count_by_consumer()

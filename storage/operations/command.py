@@ -33,6 +33,14 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
         """Replace the inner operation with a changed copy, and keep the idempotency key if there is one."""
         return cast("Self", inner)
 
+    def awaited_id(self, outcome: Any) -> int | None:
+        """Return None if a query with the trait `waits` has its final outcome, or else the id that it waits for.
+
+        The leader holds the query until a rule lists that id for its queue in `UnitOfWork.ended`, and then answers it
+        again. `outcome` is never a refusal.
+        """
+        return None
+
     @property
     def level_required_by_values(self) -> int:
         """The level that its values need. Override it for a field or a value that is newer than the operation."""

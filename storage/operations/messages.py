@@ -145,6 +145,10 @@ class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
     key: str = ""
     wait_ms: int = 0
 
+    def awaited_id(self, outcome: MessageStatus) -> int | None:
+        """See `Returns`."""
+        return None if outcome.is_end else outcome.message_id
+
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 

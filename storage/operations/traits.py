@@ -100,6 +100,8 @@ def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> Non
         raise TypeError(f"{name} names a resource, so it must go to that resource's shard. Change its scope.")
     if traits.waits != ("wait_ms" in fields):
         raise TypeError(f"{name} needs both the field 'wait_ms' and the trait waits=True, or neither.")
+    if traits.waits and expected is Traits and "awaited_id" not in vars(operation):
+        raise TypeError(f"{name} would never wait. Override awaited_id, which tells the leader what it waits for.")
     if traits.scope is Scope.ALL_SHARDS and traits.right not in _CLUSTER_RIGHTS and "patterns" not in fields:
         raise TypeError(f"{name} would ignore the patterns of an access key. Give it the field 'patterns'.")
 

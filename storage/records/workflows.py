@@ -110,6 +110,11 @@ class Workflow(msgspec.Struct, array_like=True):
         return self.bytes + WORKFLOW_NODE_BYTES * self.uploaded
 
     @property
+    def waiter_id(self) -> int:
+        """The number that stands for this workflow in `UnitOfWork.ended`. No message has a negative id."""
+        return -self.number
+
+    @property
     def status(self) -> Status:
         """The status that clients see."""
         if self.ending is not None:

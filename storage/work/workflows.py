@@ -70,11 +70,6 @@ def read_node(state: State, workflow: Workflow, number: int) -> Node:
     return stored.decode_node(found)
 
 
-def waiter_id(workflow: Workflow) -> int:
-    """Return the number that stands for a workflow in `UnitOfWork.ended`. No message has a negative id."""
-    return -workflow.number
-
-
 class OpenWorkflow:
     """A workflow that an entry is modifying. See the module docstring."""
 
@@ -196,7 +191,7 @@ class OpenWorkflow:
         if key is not None:
             state.put(key, PRESENT)
         for queue in record.queues:
-            self.work.ended.setdefault(queue, []).append(range(waiter_id(record), waiter_id(record) + 1))
+            self.work.ended.setdefault(queue, []).append(range(record.waiter_id, record.waiter_id + 1))
 
     def _share(self) -> tuple[int, int, int, int]:
         """Return the workflow's part of the totals in `Catalog`."""

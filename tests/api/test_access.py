@@ -370,6 +370,7 @@ LONG_POLLS = {
 async def test_key_that_is_revoked_during_a_wait_gets_no_response(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, kind: type
 ) -> None:
+    assert kind.__name__ in LONG_POLLS, "add a request for the new long poll to LONG_POLLS"
     make_key(node, PRODUCER, SECRET, "admin")
     await asked(node, PRODUCER, "POST", "/v1/queues/jobs/messages", {"messages": [{"body": "a"}, {"body": "b"}]})
     await asked(node, PRODUCER, "POST", "/v1/queues/jobs/workflows/w", {"nodes": [{"message": {"body": ""}}]})

@@ -29,7 +29,7 @@ def commands(condition):
 def test_paused_cluster_refuses_what_moves_or_expires_messages():
     refused = {"Send", "Receive", "Publish", "Transaction", "RunTimers", "FireSchedule", "StepRedrive"}
     refused |= {"UploadWorkflow", "CompleteStep", "SetCalendar"}
-    assert commands(lambda traits: not traits.runs_while_paused) == refused
+    assert commands(lambda traits: not traits.runs_while_paused) == refused, "list a new such command above"
 
 
 def test_full_disk_accepts_what_drains_it():
@@ -111,6 +111,17 @@ def test_long_poll_that_does_not_declare_its_wait_is_rejected():
     for kind in (AwaitPin, GetPin):
         with pytest.raises(TypeError, match="needs both the field 'wait_ms' and the trait waits=True"):
             check_traits(kind, Traits)
+
+
+def test_waiting_query_that_does_not_say_what_it_waits_for_is_rejected():
+    class AwaitPin(Returns[Done], frozen=True, tag=1000):
+        traits = replace(GetQueue.traits, waits=True)
+
+        queue: str
+        wait_ms: int
+
+    with pytest.raises(TypeError, match="Override awaited_id"):
+        check_traits(AwaitPin, Traits)
 
 
 def test_wait_is_read_and_changed_under_an_idempotency_key():

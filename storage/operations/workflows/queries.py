@@ -20,6 +20,10 @@ class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
     workflow: str
     wait_ms: int = 0
 
+    def awaited_id(self, outcome: WorkflowInfo) -> int | None:
+        """See `Returns`."""
+        return outcome.workflow.waiter_id if outcome.is_pending else None
+
 
 class ListWorkflows(Returns["WorkflowList"], frozen=True, tag=164):
     """List the workflows that belong to a queue, newest first, from the number `start` down."""
