@@ -1,8 +1,8 @@
 VENV ?= .venv
 BIN := $(VENV)/bin
 PYTHON ?= python3
-SHELL := bash
-.SHELLFLAGS := -o pipefail -c
+# The option is not in .SHELLFLAGS, which macOS's make ignores.
+SHELL := bash -o pipefail
 # Containers often set this variable. It makes every node start recompile all sources, which takes seconds.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -10,14 +10,16 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Every target needs Linux, except for these.
 PORTABLE := help lint docs lock clean $(VENV)/%
+# These targets create network namespaces and mounts.
+PRIVILEGED := $(if $(filter test test-extended test-seeds chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
 # The volume hides the checkout's own .venv, which is for another system.
 define USE_A_CONTAINER
 This target needs Linux. Run it in a container:
 
-docker run --rm -it --init --privileged -v "$(CURDIR):/src" -v trimaran-venv:/src/.venv -w /src python:3.11-bookworm \
-sh -c "git config --global safe.directory /src && make $(MAKECMDGOALS)"
+docker run --rm -it --init $(PRIVILEGED)-v "$(CURDIR):/src" -v trimaran-venv:/src/.venv -w /src python:3.11-bookworm \
+sh -c "git config --global safe.directory /src && make $(strip $(MAKECMDGOALS) $(MAKEOVERRIDES))"
 
-Without --privileged, the tests that create namespaces and mounts are skipped
+That image has no Node.js and no micromamba, so the tests that need them are skipped
 endef
 
 # This stops make before anything is installed. Windows has no uname, but sets OS.

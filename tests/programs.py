@@ -12,7 +12,7 @@ from typing import NoReturn
 import pytest
 
 REQUIRE_VARIABLE = "TRIMARAN_TEST_REQUIRE_PROGRAMS"
-"""If this environment variable is set, as in CI, a missing program fails its tests instead of skipping them."""
+"""If this environment variable is 1, as in CI, a missing program fails its tests instead of skipping them."""
 HOME = Path(sys.prefix, "programs")
 """Each package has a folder here. The scripts in `bin/` start unpacked Debian programs with their libraries."""
 
@@ -91,6 +91,6 @@ def need(program: str) -> str:
 def report_missing(name: str) -> NoReturn:
     """End a test that lacks a program or a download: fail it in CI, and skip it elsewhere."""
     reason = f"{name} is missing: run `make test-setup`"
-    if os.environ.get(REQUIRE_VARIABLE):
+    if os.environ.get(REQUIRE_VARIABLE, "") not in ("", "0"):
         pytest.fail(reason, pytrace=False)
     pytest.skip(reason)

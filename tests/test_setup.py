@@ -69,6 +69,7 @@ def bare_machine(monkeypatch, tmp_path):
     ("program", "processor", "required", "outcome"),
     [
         ("haproxy", "x86_64", "", pytest.skip.Exception),
+        ("haproxy", "x86_64", "0", pytest.skip.Exception),
         ("haproxy", "x86_64", "1", pytest.fail.Exception),
         ("haproxy", "aarch64", "1", pytest.fail.Exception),
         ("helm", "x86_64", "1", pytest.fail.Exception),

@@ -21,7 +21,7 @@ def give_away(monkeypatch: pytest.MonkeyPatch) -> Callable[[Path], None]:
         if os.geteuid() == 0:
             os.lchown(path, NOBODY, NOBODY)
         else:
-            monkeypatch.setattr(os, "geteuid", lambda: NOBODY)
+            monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
 
     return give
 
