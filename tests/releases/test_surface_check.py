@@ -61,17 +61,12 @@ BREAKS = {
         ("api/terminal/output.py", " = 3\n", " = 5\n", ["trimaran receive inbox --json: exit code"]),
         ("api/native/quotas.py", 'Route("DELETE"', 'Route("POST"', ["DELETE /v1/quotas/{}"]),
         (
-            "api/native/messages/receive.py",
+            "api/native/receive.py",
             "le=WAIT_MS_MAX",
             "le=19_000",
             ["POST /v1/queues/{}/receive request.wait_ms: maximum"],
         ),
-        (
-            "api/native/messages/receive.py",
-            "    indexing: Not",
-            "    busy: Not",
-            ["POST /v1/queues/{}/receive 200.indexing"],
-        ),
+        ("api/native/receive.py", "    indexing: Not", "    busy: Not", ["POST /v1/queues/{}/receive 200.indexing"]),
         ("api/node/metrics.py", '"trimaran_term"', '"trimaran_epoch"', ["metric trimaran_term"]),
         (
             "api/node/metrics.py",
