@@ -10,7 +10,8 @@ import pytest
 from tests.processes.nodes import Cluster
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, missing_history
 
-PRODUCT_FILE = re.compile(r"^# code object from '?(/\S*/(?:api|cluster|storage)/\S*?)'?$", re.MULTILINE)
+PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|storage)/[^\s'#]*)")
+"""Python writes the line break separately, so the lines of a node's processes can run together."""
 """How Python reports, under PYTHONVERBOSE, that it has loaded a module of the server."""
 
 
