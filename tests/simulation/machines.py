@@ -79,6 +79,7 @@ from trimaran.storage.filters import indexer
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.send import Send
+from trimaran.storage.queries import queues as queue_queries
 from trimaran.storage.rules import filter_indexes
 
 T = TypeVar("T")
@@ -342,6 +343,7 @@ class World:
             put(trimaran.cluster.leader.wall_clocks, STABLE_S=STEP_WAIT_S)
             put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
+            put(queue_queries, FILTER_INDEX_WINDOW_MS=WINDOW_MS)  # a receive refreshes its index after half the window
             put(indexer, INDEXING_MESSAGES_MAX=INDEXING_MESSAGES_MAX)
             put(trimaran.cluster.client.client, level_of=level_of)
             put(trimaran.cluster.replica.levels, level_of=level_of)
