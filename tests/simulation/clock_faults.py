@@ -10,6 +10,7 @@ from tests.simulation.machines import Machine, World
 from tests.simulation.plan import Event
 from trimaran.cluster.raft.clock import STABLE_S
 from trimaran.storage.block import encode_block
+from trimaran.storage.levels import SESSION_GRACE_LEVEL
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.schedules import GetSchedule, ScheduleInfo
@@ -48,10 +49,14 @@ def clock_step(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def vm_pause(world: World, machines: list[Machine], event: Event) -> None:
-    """Pause all machines, or all but one, for `value` seconds that their boot clocks do not count."""
+    """Pause all machines, or all but one, for `value` seconds that their boot clocks do not count.
+
+    The one that counts the pause makes cluster time jump, which sessions survive only from `SESSION_GRACE_LEVEL`.
+    """
     world.scheduler.skipped_s += abs(event.value)
+    one_counts = int(event.at_s * 1000) % 2 and world.oracle.levels.level >= SESSION_GRACE_LEVEL
     for machine in world.machines.values():
-        if machine is machines[0] and int(event.at_s * 1000) % 2:
+        if machine is machines[0] and one_counts:
             machine.rebooted_s -= abs(event.value)
         else:
             machine.has_stepped = True
