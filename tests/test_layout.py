@@ -149,21 +149,21 @@ def test_v1_routes_are_in_the_native_folder() -> None:
 
 
 @pytest.mark.parametrize(
-    ("library", "homes"),
+    ("library", "files"),
     [
         ("lmdb", {"storage/database/lmdb_tables.py"}),
         ("obstore", {"cluster/backup/s3.py"}),
         ("pysyncobj", {"cluster/raft/pysyncobj_adapter.py"}),
     ],
 )
-def test_library_is_imported_only_by_its_adapter(library: str, homes: set[str]) -> None:
-    assert {name_of(path) for path in SOURCES if library in tops(path)} <= homes
+def test_library_is_imported_only_by_its_adapter(library: str, files: set[str]) -> None:
+    assert {name_of(path) for path in SOURCES if library in tops(path)} <= files
 
 
 @pytest.mark.parametrize("step", [r"grant\.missing\(", r"grant\.excess\(", r"Keyed\([^)]", r"\.withhold_if_revoked\("])
 def test_only_the_submitter_authorizes_and_applies_idempotency(step: str) -> None:
-    homes = {name_of(path) for path in (ROOT / "api").rglob("*.py") if re.search(step, path.read_text())}
-    assert homes == {"api/gateway/submitter.py"}
+    files = {name_of(path) for path in (ROOT / "api").rglob("*.py") if re.search(step, path.read_text())}
+    assert files == {"api/gateway/submitter.py"}
 
 
 def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
@@ -203,8 +203,8 @@ def test_every_module_has_one_name() -> None:
 
 
 def test_subprocesses_do_not_import_from_the_current_directory() -> None:
-    homes = {name_of(path) for path in SOURCES if "sys.executable" in path.read_text()}
-    assert homes == {"cluster/runtime/process.py"}
+    files = {name_of(path) for path in SOURCES if "sys.executable" in path.read_text()}
+    assert files == {"cluster/runtime/process.py"}
     assert "-P" in python("a.module")
     assert "PYTHONSAFEPATH=1" in (ROOT / "deploy/compose/Dockerfile").read_text()
 

@@ -315,9 +315,9 @@ def test_operations_reach_the_cluster_only_through_authorization() -> None:
     found = {
         str(path.relative_to(api)) for path in api.rglob("*.py") if re.search(r"(CLIENT|CONTEXT)\]", path.read_text())
     }
-    doors = {"gateway/submitter.py", "gateway/submit.py", "access/key_cache.py"}
+    entry_points = {"gateway/submitter.py", "gateway/submit.py", "access/key_cache.py"}
     submitting = {name for name in found if SUBMITTING.search((api / name).read_text())}
-    assert submitting <= doors
+    assert submitting <= entry_points
 
 
 # --- how fresh the keys are -------------------------------------------------------------------------------------------

@@ -123,9 +123,9 @@ def _check_resync(status: Status, shard: int, source: str) -> None:
         remedy = "Compare them: trimaran scrub."
         raise Problem(409, "resync-not-needed", "No resync is needed", detail, remedy=remedy)
     scrub = nodes[source].scrub
-    ailing = {} if scrub is None else {node_of(name): cause for name, cause in scrub.ailing.items()}
-    if source in ailing:
-        detail = f"{source} is damaged: {ailing[source]}."
+    damaged = {} if scrub is None else {node_of(name): cause for name, cause in scrub.ailing.items()}
+    if source in damaged:
+        detail = f"{source} is damaged: {damaged[source]}."
         remedy = "Choose another source."
     elif sum(node.role == "voter" for node in status.nodes) < RESYNC_VOTERS_MIN:
         detail = f"{f'Shard {shard}' if shard else 'The cluster'} has fewer than {RESYNC_VOTERS_MIN} voters."
