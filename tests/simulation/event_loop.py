@@ -208,13 +208,14 @@ class Process:
         Its tasks are closed immediately, because their cleanup code would otherwise run whenever they are garbage
         collected.
         """
-        self.is_dead, self.held, self.free_at_s = True, None, inf
+        self.is_dead, self.free_at_s = True, inf
         scheduler = self.scheduler
         current, scheduler.current = scheduler.current, self
         asyncio._set_running_loop(self.loop)  # their cleanup code must schedule on the dead loop
         for task in asyncio.all_tasks(self.loop):
             with suppress(BaseException):
                 task.get_coro().close()  # type: ignore[union-attr]
+        self.held = None  # only now, because a held event can be the last reference to a task
         scheduler.current = current
         asyncio._set_running_loop(scheduler.running)
 

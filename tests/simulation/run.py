@@ -17,6 +17,7 @@ import tests.simulation.upgrades  # noqa: F401 (these modules register faults)
 from tests.simulation.broken import UNBROKEN, Variant
 from tests.simulation.clients import Client
 from tests.simulation.clock_faults import check_dates
+from tests.simulation.event_loop import Killed
 from tests.simulation.faults import inject
 from tests.simulation.filters import FILTERS, PROPERTIES
 from tests.simulation.history import History
@@ -318,7 +319,7 @@ def run_plan(plan: Plan, variant: Variant = UNBROKEN, *, transcript: bool = Fals
             run.execute()
     except Violation as violation:
         check, detail = violation.check, violation.detail
-    except Exception as error:  # assertions in the rules, and any other unexpected error
+    except (Exception, Killed) as error:  # assertions in the rules, and any other unexpected error
         trace = traceback.format_exc().splitlines()
         check, detail = f"no surprise ({type(error).__name__})", "\n".join([str(error), *trace[-8:]])
     finally:

@@ -1,11 +1,15 @@
 """The simulation's own checks and its campaign runner."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
 
 from tests.simulation import __main__ as campaign
 from tests.simulation.cluster_time import EPOCH_MS, SLACK_MS, ClusterTime
+from tests.simulation.event_loop import Killed, Process, Scheduler
+from tests.simulation.plan import make
+from tests.simulation.run import Run, run_plan
 from tests.simulation.safeguards import SEEDS_MIN, never_triggered
 from trimaran.storage.operations.entry import encode_entry
 
@@ -48,3 +52,39 @@ def test_campaign_replays_failed_seeds_after_all_have_run(monkeypatch):
     monkeypatch.setattr("sys.argv", ["simulation", "--seeds", "0..1"])
     assert campaign.main() == 1
     assert events == ["run 0", "run 1", "replay 0"]
+
+
+def test_killing_a_paused_process_runs_its_cleanup_code_on_its_own_loop():
+    scheduler, loops = Scheduler(), []
+    machine = SimpleNamespace(network=None, pace=1.0)
+    victim, bystander = (Process(scheduler, name, machine, ended=None) for name in ("victim", "bystander"))
+
+    async def sleep():
+        try:
+            await victim.rest(1)
+        finally:
+            loops.append(asyncio.get_running_loop())
+
+    async def spin():
+        try:
+            while True:
+                victim.spend(0.1)
+                await asyncio.sleep(0)  # only the event that resumes this task refers to it
+        finally:
+            loops.append(asyncio.get_running_loop())
+
+    victim.spawn(sleep())
+    victim.spawn(spin())
+    scheduler.later(0.5, victim.pause)
+    scheduler.later(2, bystander.dispatch, lambda: None)
+    scheduler.later(3, victim.kill)
+    scheduler.run(4)
+    assert loops == [victim.loop] * 2
+
+
+def test_exit_of_a_process_that_escapes_the_simulation_fails_the_seed(monkeypatch):
+    def execute(_run):
+        raise Killed("escaped")
+
+    monkeypatch.setattr(Run, "execute", execute)
+    assert run_plan(make(0, ())).check == "no surprise (Killed)"

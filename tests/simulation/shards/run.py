@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from tests.simulation.event_loop import Killed
 from tests.simulation.machines import BrokenError
 from tests.simulation.oracle import Violation
 from tests.simulation.shards.clients import ASSIGNED, FAMILIES, Clients
@@ -68,7 +69,7 @@ class Run:
             self._execute(broken)
         except Violation as violation:
             check, detail = violation.check, violation.detail
-        except Exception as error:
+        except (Exception, Killed) as error:
             check, detail = f"no surprise ({type(error).__name__})", "".join(traceback.format_exception(error)[-6:])
         finally:
             gc.enable()
