@@ -59,7 +59,7 @@ def test_killing_a_paused_process_runs_its_cleanup_code_on_its_own_loop():
     machine = SimpleNamespace(network=None, pace=1.0)
     victim, bystander = (Process(scheduler, name, machine, ended=None) for name in ("victim", "bystander"))
 
-    async def sleep():
+    async def wait():
         try:
             await victim.rest(1)
         finally:
@@ -73,7 +73,7 @@ def test_killing_a_paused_process_runs_its_cleanup_code_on_its_own_loop():
         finally:
             loops.append(asyncio.get_running_loop())
 
-    victim.spawn(sleep())
+    victim.spawn(wait())
     victim.spawn(spin())
     scheduler.later(0.5, victim.pause)
     scheduler.later(2, bystander.dispatch, lambda: None)
