@@ -58,7 +58,7 @@ async def test_clock_step_refuses_nothing_and_timestamps_follow_it(node, monkeyp
     await filled(node)
     before_s, listed = await timestamp_of_send(node), (await ask(node, "GET", "/v1/queues/q/messages"))["messages"]
     step_wall_clock(node, monkeypatch, days)
-    for passing_s in (0.2, 0.2, STABLE_S):
+    for passing_s in (0.2, 0.2, STABLE_S, 0.2):  # a step applies from the millisecond after its log entry
         await timestamp_of_send(node)
         await node.client.advance_time(passing_s, [])
     assert await timestamp_of_send(node) - before_s - STABLE_S == pytest.approx(days * 86_400, abs=60)
