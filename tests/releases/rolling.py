@@ -11,6 +11,7 @@ from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import Session
 from tests.releases.data.upgrade import stop
 from tests.shards.cluster import ShardedCluster
+from trimaran.api.http.request import APPLIED_INDEX
 from trimaran.cluster.raft.tuning import Tuning
 
 MIB = 1 << 20
@@ -100,7 +101,10 @@ async def force_snapshot(cluster, asked, queue):
     api = Session(cluster, asked)
     await api(f"PUT /v1/queues/{queue}", {})
     await api("PUT /v1/queues/empty", {})
-    missed_index = (await api("GET /v1/cluster"))["shards"][0]["commit_index"] + 1
+    # A node's status can be half a second old, and so name an entry that the absent node has.
+    leader = cluster.nodes[await cluster.leader(asked)]
+    async with cluster.http.get(f"{leader.url}/v1/queues/empty?consistency=local") as response:
+        missed_index = int(response.headers[APPLIED_INDEX])
     for _ in range(BALLAST):
         await api.send(queue, "x" * MIB)
 
