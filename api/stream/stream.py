@@ -24,6 +24,7 @@ from trimaran.api.stream.subscriptions import StreamSubscription, Subscriptions
 from trimaran.api.stream.websocket import CloseCode, StreamError
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.limits import CONSUMER_BYTES_MAX, fits
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.rights import Need, Right
 
@@ -126,6 +127,11 @@ class Stream(OpenStream):
             self.write("error", frame.id, caller.refuse(SUBSCRIBE, error, time.monotonic()))
             return
         subscription = StreamSubscription(self, self.subscriptions, caller.client.announcer, frame.id, params.credit)
+        if params.consumer and fits(params.consumer, CONSUMER_BYTES_MAX):
+            # Announce a consumer that has reconnected before any later frame is handled. Otherwise the leader could
+            # confirm an extension of its lease, and then end that lease as abandoned.
+            subscription.consumer = frame.queue, params.consumer
+            subscription.refresh()
         self.begin_request(len(frame.body))
         caller.start(self._start_subscription(pools, subscription, frame.queue, params, len(frame.body)))
 
@@ -144,7 +150,7 @@ class Stream(OpenStream):
             if not caller.is_current():
                 await caller.refresh()
             receive = receive_of(queue, params, form)
-            if receive.consumer:  # a consumer that has reconnected is present before the lookup has a response
+            if response:  # its name was generated
                 subscription.consumer = queue, receive.consumer
                 subscription.refresh()
             lookup = submit_with(caller.submitter, caller.reservation, None, GetQueue(queue))

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import time
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import WSMsgType
@@ -423,3 +424,15 @@ async def test_keyless_node_names_the_header_that_makes_a_client_look_like_a_bro
         True,
         True,
     )
+
+
+async def test_returning_consumer_is_present_before_the_requests_that_follow_its_subscription(node, monkeypatch):
+    """Otherwise a sweep could end a lease whose extension has just been confirmed."""
+    turn = asyncio.Event()
+    monkeypatch.setattr("trimaran.api.stream.stream.time_slice", Mock(wait_for_next=turn.wait))
+    async with connect(node) as peer:
+        await peer.write(["subscribe", 900, "jobs", {"credit": 0, "consumer": "worker", "return_after_ms": 300}])
+        await peer.call("send", "jobs", {"body": "a"})
+        is_present = ("jobs", "worker") in node.client.announcer
+        turn.set()
+    assert is_present
