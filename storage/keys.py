@@ -31,6 +31,7 @@ SHARD_MAP_KEY = b"Vm"
 QUOTAS_VERSION_KEY = b"Vq"
 PUSH_VERSION_KEY = b"Vg"
 PUSH_TARGETS = b"Vh"
+ORIGINS = b"Vo"
 SIGNING_KEY = b"S"
 SEALED_SIGNING_KEYS = b"Ss"
 LINKS = b"J"
@@ -176,6 +177,16 @@ def chunk_key(number: int, chunk_id: int) -> bytes:
 def lifetime_key(number: int, chunk_id: int) -> bytes:
     """Key of a chunk's lifetime record."""
     return LIFETIMES + _NUMBER_CHUNK.pack(number, chunk_id)
+
+
+def origin_prefix(number: int) -> bytes:
+    """Prefix of the keys of a queue's origin records."""
+    return ORIGINS + _U32.pack(number)
+
+
+def origin_key(number: int, chunk_id: int) -> bytes:
+    """Key of a chunk's origin record."""
+    return ORIGINS + _NUMBER_CHUNK.pack(number, chunk_id)
 
 
 def ready_prefix(number: int) -> bytes:

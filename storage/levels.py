@@ -106,6 +106,10 @@ CALENDAR_LEVEL = 10
 """The calendar can differ from cluster time, and follows steps of the wall clocks (`storage.dates`)."""
 END_LEASES_LEVEL = 10
 """The leases of a lost consumer end only if they have not changed since they were found (`EndLeases`)."""
+ORIGINS_LEVEL = 10
+"""A message that is moved keeps its origin (`storage.work.origins`)."""
+RETRY_NOW_LEVEL = 10
+"""The delay of messages that wait for a retry can be ended (`storage.rules.retries`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

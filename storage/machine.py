@@ -66,6 +66,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.operations.registrations import RegistrationOperation
+from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, EndLeases, Extend, Nack
@@ -98,6 +99,7 @@ from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
 from trimaran.storage.rules.push import targets as push_targets
 from trimaran.storage.rules.receive import deactivate, receive
+from trimaran.storage.rules.retries import retry_now
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import end_leases, settle
 from trimaran.storage.rules.shards import links, splits
@@ -244,6 +246,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return push_targets.apply(work, operation)
         case EndLeases():
             return end_leases(work, operation)
+        case RetryNow():
+            return retry_now(work, operation)
         case SetCalendar():
             return set_calendar(work, operation)
         case RaiseLevel():

@@ -9,6 +9,7 @@ They are empty for a plain text message, and otherwise a msgpack map:
         original text if several texts parse to the same value ("1.10")
     k   the routing key that the message was published with
     s   SQS system attributes, such as AWSTraceHeader
+    v   the entries of an SNS message with MessageStructure=json that HTTP endpoints get instead of its body
 
 Reading attributes only requires `a`. `t` serves clients that sent typed attributes and expect them back unchanged.
 """
@@ -41,6 +42,7 @@ class Properties(msgspec.Struct, frozen=True, omit_defaults=True):
     system: dict[str, str] = msgspec.field(default_factory=dict, name="s")
     routing_key: str = msgspec.field(default="", name="k")
     signature_version: int = msgspec.field(default=0, name="n")
+    variants: dict[str, str] = msgspec.field(default_factory=dict, name="v")
 
 
 NONE = Properties()

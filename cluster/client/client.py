@@ -387,7 +387,7 @@ class ShardClient(ControlClient):
 
         They become available without waiting for the lease to expire, and the delivery does not count as an attempt.
         """
-        if type(outcome) is not Received or not outcome.deliveries:
+        if not (isinstance(outcome, Received) and outcome.deliveries):
             return
         claims = [Claim(outcome.token, delivery.message_id, delivery.count) for delivery in outcome.deliveries]
         nack = Nack(receive.queue, claims, 0, "the consumer disconnected before the response", unseen=True)

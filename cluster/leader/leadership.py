@@ -67,6 +67,7 @@ from trimaran.storage.placement import find_ownership
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
+from trimaran.storage.queries.origins import with_origins
 from trimaran.storage.queries.shards import is_misrouted
 
 
@@ -339,6 +340,8 @@ class Leadership:
                 self._outbox.reply(request, outcome, b"", applied.encoded)
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)
+                if receive.push_version:
+                    held = with_origins(self._store, receive.queue, held)
                 self._outbox.reply(request, held, block, applied.encoded if held is outcome else b"")
                 for retry in self.receives.dispatcher.pop_by_key(request.key):
                     self._enqueue(retry)

@@ -58,10 +58,11 @@ from trimaran.storage.operations.push.commands import PushOperation, PushTargetP
 from trimaran.storage.operations.push.queries import PushQuery, PushQueryOutcome
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
-from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received
+from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Received, ReceivedWithOrigins
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationOperation, RegistrationOutcome, RegistrationQuery
+from trimaran.storage.operations.retries import FindRetries, RetriedNow, RetriesFound, RetryNow
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation, ScheduleOutcome, ScheduleQuery
 from trimaran.storage.operations.search import (
     SearchOutcome,
@@ -202,6 +203,7 @@ Change = (
     | AddSigningKey
     | DeactivateConsumer
     | EndLeases
+    | RetryNow
     | ReportPushHealth
     | BackupOperation
     | ShardOperation
@@ -229,6 +231,7 @@ Query = (
     | ShardQuery
     | WorkflowQuery
     | PushQuery
+    | FindRetries
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -249,6 +252,9 @@ Outcome = (
     | TimersRun
     | Sent
     | Received
+    | ReceivedWithOrigins
+    | RetriedNow
+    | RetriesFound
     | Settled
     | Published
     | PublishedWithRepeats

@@ -19,7 +19,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
-from trimaran.storage.records import DeadLetterInfo
+from trimaran.storage.records import DeadLetterInfo, Origin
 from trimaran.storage.rights import Right
 
 
@@ -172,3 +172,10 @@ class Received(msgspec.Struct, array_like=True, frozen=True, tag=6):
     """For a merged receive (`Receive.others`), the token of each delivery. Each delivery is then one message."""
     backlog: bool = False
     """Whether at least `BACKLOG_MESSAGES` more are ready for any consumer, so that gateways may merge receives."""
+
+
+class ReceivedWithOrigins(Received, frozen=True, tag=184):
+    """The reply to a pusher's receive from a queue into which messages were moved. It is never stored."""
+
+    origins: dict[int, Origin] = {}
+    """The recorded origin of each delivery's first message, by its id."""

@@ -15,6 +15,7 @@ from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
 from trimaran.storage.operations.refusals import MOVED, Refused
 from trimaran.storage.operations.registrations import RegistrationQuery
+from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery, StuckQuery
 from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, ListNames, ListPart
@@ -28,6 +29,7 @@ from trimaran.storage.queries import (
     quotas,
     redrive,
     registrations,
+    retries,
     schedules,
     search,
     shards,
@@ -54,6 +56,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return workflows.answer(state, query)
     if isinstance(query, PushQuery):
         return push.answer(state, query), b""
+    if isinstance(query, FindRetries):
+        return retries.answer(state, query), b""
     if isinstance(query, StuckQuery):
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):

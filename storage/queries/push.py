@@ -12,6 +12,7 @@ from trimaran.storage.operations.push.queries import (
     GetPushTarget,
     GetPushVersion,
     ListHttpSubscriptions,
+    ListOrigins,
     ListPushTargets,
     PushQuery,
     PushQueryOutcome,
@@ -21,6 +22,7 @@ from trimaran.storage.operations.push.queries import (
 )
 from trimaran.storage.operations.refusals import PUSH_TARGET_NOT_FOUND, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.placement import listed
+from trimaran.storage.queries import origins
 from trimaran.storage.records.push import PushTarget, decode_push_target
 from trimaran.storage.subscription_queues import subscription_queue
 
@@ -34,6 +36,8 @@ def answer(state: State, query: PushQuery) -> PushQueryOutcome | Refused:
             return _list(state, query, "", listed(state, query.patterns))
         case ListHttpSubscriptions():
             return _list(state, query, subscription_queue(query.topic, ""), bool)
+        case ListOrigins():
+            return origins.answer(state, query)
         case GetPushTarget():
             if find_queue(state, query.queue) is None:
                 return Refused(QUEUE_NOT_FOUND)

@@ -10,6 +10,7 @@ types may not, because stores of older releases are decoded with them.
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
     B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, the start of their retention, their `at`
+    Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
     g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)
     h NUMBER GROUP       Group      a group that has messages: how many are in flight, and where its mark is
@@ -174,6 +175,7 @@ from trimaran.storage.records.messages import (
     History,
     Lifetime,
     Note,
+    Origin,
     RetentionStart,
     Segment,
     decode_chunk,
@@ -181,6 +183,7 @@ from trimaran.storage.records.messages import (
     decode_history,
     decode_lifetime,
     decode_note,
+    decode_origin,
 )
 from trimaran.storage.records.migration import Migration, decode_migration
 from trimaran.storage.records.queues import (
@@ -251,6 +254,7 @@ __all__ = [
     "Migration",
     "Moved",
     "Note",
+    "Origin",
     "Original",
     "PartlyIndexed",
     "Placed",
@@ -286,6 +290,7 @@ __all__ = [
     "decode_lifetime",
     "decode_migration",
     "decode_note",
+    "decode_origin",
     "decode_original",
     "decode_outcomes",
     "decode_queue",

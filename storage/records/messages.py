@@ -39,6 +39,18 @@ class DeadLetterInfo(msgspec.Struct, array_like=True, frozen=True):
         return msgspec.structs.replace(self, message_id=self.message_id + position)
 
 
+class Origin(msgspec.Struct, array_like=True, frozen=True):
+    """The queue to which a message was first sent, and its id and send time there. See `storage.work.origins`."""
+
+    queue: str
+    message_id: int
+    sent_ms: Instant
+
+    def behind(self, position: int) -> Origin:
+        """Return the origin of the message that is `position` places behind this one."""
+        return Origin(self.queue, self.message_id + position, self.sent_ms)
+
+
 class Segment(msgspec.Struct, array_like=True):
     """`count` messages from position `first` on that are in the same state.
 
@@ -61,7 +73,7 @@ class Segment(msgspec.Struct, array_like=True):
     redriven: int = 0
     """The task that has redriven them since; 0 if none has."""
     ready_ms: int = 0
-    """When they became ready; 0 if they have been ready since they were sent."""
+    """When they became ready, or while they wait for a retry, when their lease ended. Otherwise 0."""
 
 
 class Extras(msgspec.Struct, array_like=True, frozen=True):
@@ -206,6 +218,7 @@ class Note(msgspec.Struct, array_like=True, frozen=True):
 
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
 decode_lifetime = msgspec.msgpack.Decoder(DatedLifetime).decode
+decode_origin = msgspec.msgpack.Decoder(Origin).decode
 decode_forward = msgspec.msgpack.Decoder(Forward).decode
 decode_history = msgspec.msgpack.Decoder(History).decode
 decode_note = msgspec.msgpack.Decoder(Note).decode

@@ -11,7 +11,7 @@ from trimaran.storage.instants import Instant
 Format = Literal["body", "message"]
 TargetState = Literal["active", "throttled", "failing", "probing", "disabled"]
 """throttled: it has asked for a pause. failing: several requests in a row have failed. probing: the endpoint is
-considered down, and gets one request at a time. disabled: it has responded 410, and gets no requests.
+considered down, and gets requests at a low rate. disabled: it has responded 410, and gets no requests.
 """
 
 

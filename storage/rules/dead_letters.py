@@ -6,12 +6,12 @@ in its queue as dead, until it is redriven or its retention ends (`storage.work.
 
 from __future__ import annotations
 
-from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL
+from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL, ORIGINS_LEVEL
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DatedLifetime, DeadLetterInfo, Extras, Queue, Segment
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import activity, forwards, history, lifetimes, workflow_steps
+from trimaran.storage.work import activity, forwards, history, lifetimes, origins, workflow_steps
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.ranks import rank_of
@@ -144,8 +144,8 @@ def move(
 ) -> int:
     """Move messages to another queue, and return their first id there. Their bodies stay in place in the log.
 
-    They start as new messages, apart from `dead`. `what` and `why` describe the arrival in their history. Their own
-    time to live restarts if they are `redriven`, and is suspended otherwise. Level 7 discards it.
+    They start as new messages, apart from `dead` and their origin. `what` and `why` describe the arrival in their
+    history. Their own time to live restarts if they are `redriven`, and is suspended otherwise. Level 7 discards it.
     """
     work = chunk.work
     queue = chunk.queue
@@ -185,6 +185,9 @@ def move(
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:
         lifetimes.write(work, target.number, message_id, DatedLifetime(ttl_ms))
+    if work.level >= ORIGINS_LEVEL:
+        origin = origins.of_segment(work.state, queue, chunk.id, record, segment)
+        origins.write(work.state, target.number, message_id, origin)
     workflow_steps.moved(chunk, target, message_id)
     new_chunk = work.add_chunk(target, message_id, moved)
     if not target.retention_due_ms:

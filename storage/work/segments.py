@@ -90,6 +90,11 @@ def _merge(segments: list[Segment]) -> None:
     segments[:] = kept
 
 
+def waits_for_retry(segment: Segment, now_ms: int) -> bool:
+    """Whether a nack has delayed the messages beyond `now_ms`."""
+    return segment.token <= 0 and segment.due_ms > now_ms and segment.ready_ms > 0
+
+
 def isolate(segments: list[Segment], first: int, end: int) -> list[Segment]:
     """Split segments so that none crosses `first` or `end`. Returns those in between, in order."""
     inside = []

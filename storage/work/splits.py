@@ -15,7 +15,7 @@ from trimaran.storage import keys
 from trimaran.storage.limits import REQUEUE_DOUBLINGS_MAX
 from trimaran.storage.records import DEAD, Chunk, Segment
 from trimaran.storage.settings import SECOND_MS
-from trimaran.storage.work import bitmaps, groups, history, lifetimes
+from trimaran.storage.work import bitmaps, groups, history, lifetimes, origins
 from trimaran.storage.work.interfaces import ChunkHandle
 from trimaran.storage.work.segments import isolate, slice_blocks
 
@@ -38,8 +38,12 @@ def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk]
     unindexed = chunk.unindexed_since
     apart = [first for first, _ in runs if first in pieces]
     lifetime = lifetimes.read(work, queue.number, chunk.id)
+    origin = origins.read(work.state, queue.number, chunk.id)
     with groups.keeping_place(chunk):
         chunk.remove_for_split()
+        if origin is not None:
+            for first in pieces:
+                origins.write(work.state, queue.number, chunk.id + first, origin.behind(first))
         for first, piece in pieces.items() if lifetime.ttl_ms or lifetime.starts or lifetime.at_ms else ():
             lifetimes.write(work, queue.number, chunk.id + first, lifetimes.piece(lifetime, first, piece.count))
         for first in sorted(pieces.keys() - set(apart)):

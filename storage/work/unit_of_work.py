@@ -18,7 +18,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.dates import read_calendar
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.levels import LIFETIMES_LEVEL, TIMER_TURNS_LEVEL, read_level
+from trimaran.storage.levels import LIFETIMES_LEVEL, ORIGINS_LEVEL, TIMER_TURNS_LEVEL, read_level
 from trimaran.storage.limits import (
     ENTRY_RECEIVE_BYTES_MAX,
     ENTRY_TAKES_MAX,
@@ -415,6 +415,8 @@ class UnitOfWork:
                 self.cancel_timer(extras.expires_ms, keys.TIMER_EXPIRY, keys.chunk_subject(number, chunk_id))
         if self.level >= LIFETIMES_LEVEL:
             lifetimes.forget(self, number, chunk_id)
+        if self.level >= ORIGINS_LEVEL:
+            self.state.delete(keys.origin_key(number, chunk_id))
         self.state.delete(keys.entry_key(record.index, number, chunk_id))
 
     def fingerprint_of(self, index: int) -> bytes:

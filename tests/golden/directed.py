@@ -35,9 +35,11 @@ from trimaran.storage.operations.push.queries import (
     GetPushTarget,
     GetPushVersion,
     ListHttpSubscriptions,
+    ListOrigins,
     ListPushTargets,
 )
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
+from trimaran.storage.operations.retries import FindRetries, RetryNow
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
@@ -108,7 +110,7 @@ def scripts() -> list[Script]:
     cases += (_raises, _migrated_state, _split_parent, _split_child)
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
-    cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases)
+    cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
     return [case().script for case in cases]
 
 
@@ -596,6 +598,22 @@ def _ended_leases() -> Writer:
     return log
 
 
+def _retries() -> Writer:
+    log = Writer("retries that are brought forward, and origins through moves")
+    log.do(RaiseLevel(10))
+    log.queue("dead")
+    log.queue("q", attempts_max=2, dead_letter_queue="dead")
+    log.send("q", 4)
+    log.send("q", delay_ms=DAY_MS)
+    log.do(Receive("q", 4, MINUTE_MS, 1), Nack("q", [Claim(1, 1, 3)], DAY_MS))
+    for queue, runs in (("none", []), ("q", [(1, 0)]), ("q", [(2, 9)])):
+        log.do(RetryNow(queue, runs))
+    log.after(0)
+    log.do(Receive("q", 4, MINUTE_MS, 2), Nack("q", [Claim(2, 2, 2)]))
+    log.do(messages.ChangeMessage("dead", 2, priority=1), redrive.RetryDeadLetter("dead", 2))
+    return log
+
+
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
@@ -638,6 +656,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
         yield search.FindAbandonedLeases(queue, ["second"])
+        yield from (FindRetries(queue), ListOrigins(queue))
     for topic in names(keys.TOPICS):
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
         yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])

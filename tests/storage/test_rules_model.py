@@ -22,6 +22,7 @@ from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
 from trimaran.storage.operations.registrations import DeleteRegistration, Kind, PutRegistration
+from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
@@ -362,6 +363,11 @@ class AllRules(ModelComparison):
             if is_extended:
                 self.add(1, Extend(queue, [self.part(claim, data)], 3001), more=True)
             self.add(1, EndLeases(queue, [claim], [first.due_ms if first else 0]), more=more)
+
+    @rule(first=st.integers(1, 6), count=st.sampled_from([1, 3, 256]), more=MORE, data=st.data())
+    def retry_now(self, first: int, count: int, more: bool, data: st.DataObject) -> None:
+        if self.model.level >= 10 and self.model.queues:
+            self.add(1, RetryNow(data.draw(st.sampled_from(sorted(self.model.queues))), [(first, count)]), more=more)
 
     @rule(pause_ms=PAUSES)
     def propose_later(self, pause_ms: int) -> None:

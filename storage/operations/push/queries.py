@@ -1,12 +1,14 @@
-"""Queries about push targets, and their outcomes. Only a gateway with the seal key can read the endpoints in them."""
+"""Queries about push targets and pushed messages. Only a gateway with the seal key can read the endpoints."""
 
 from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import PUSH_LEVEL
+from trimaran.storage.levels import ORIGINS_LEVEL, PUSH_LEVEL
+from trimaran.storage.limits import BATCH_MESSAGES_MAX
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.traits import Scope, Traits
+from trimaran.storage.records import Origin
 from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import Backoff
@@ -48,6 +50,34 @@ class GetPushVersion(Returns["PushVersion"], frozen=True, tag=179):
     traits = Traits(PUSH_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
 
 
+class ListOrigins(Returns["OriginList"], frozen=True, tag=185):
+    """List the origins of messages by id, including removed ones that have a history. The last page is empty."""
+
+    traits = Traits(ORIGINS_LEVEL, Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    after: int = 0
+    """Only ids above this one."""
+    limit: int = BATCH_MESSAGES_MAX
+
+
+class OriginRun(msgspec.Struct, array_like=True, frozen=True):
+    """Consecutive messages that are in the same state, and have consecutive origins."""
+
+    message_id: int
+    count: int
+    state: str
+    """As in `MessageInfo`, or "gone"."""
+    origin: Origin | None
+    """That of the first message; None if it is no longer known."""
+
+
+class OriginList(msgspec.Struct, array_like=True, frozen=True, tag=185):
+    """Runs in the order of their ids."""
+
+    runs: list[OriginRun]
+
+
 class PushTargetInfo(msgspec.Struct, array_like=True, frozen=True, tag=176):
     """A target, with the settings of its queue that a pusher needs."""
 
@@ -69,5 +99,5 @@ class PushVersion(msgspec.Struct, array_like=True, frozen=True, tag=179):
     version: int
 
 
-PushQuery = GetPushTarget | ListPushTargets | ListHttpSubscriptions | GetPushVersion
-PushQueryOutcome = PushTargetInfo | PushTargetList | PushVersion
+PushQuery = GetPushTarget | ListPushTargets | ListHttpSubscriptions | GetPushVersion | ListOrigins
+PushQueryOutcome = PushTargetInfo | PushTargetList | PushVersion | OriginList

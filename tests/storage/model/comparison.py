@@ -48,12 +48,13 @@ from trimaran.storage.operations.messages import (
 )
 from trimaran.storage.operations.publish import Publish, Published, Target
 from trimaran.storage.operations.push.commands import ConfirmHttpSubscription, PutHttpSubscription
-from trimaran.storage.operations.push.queries import GetPushVersion, ListPushTargets
+from trimaran.storage.operations.push.queries import GetPushVersion, ListOrigins, ListPushTargets
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.receive import MessageMetadata, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations, RegistrationList
+from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Claim, Settled
@@ -118,6 +119,7 @@ class ModelComparison(RuleBasedStateMachine):
 
     def prepare(self, queues_max: int = 3, level: int = LEVEL_MAX) -> None:
         """Create empty stores and an empty model."""
+        self.first_level = level
         self.temporary = quick_directory()
         self.patches = ExitStack()
         for name, value in {**SMALL, "rules.queues.QUEUES_MAX": queues_max}.items():
@@ -356,10 +358,30 @@ class ModelComparison(RuleBasedStateMachine):
         for message_id in {edge for ids in queue.skipped if ids for edge in (ids[0], ids[-1])}:
             assert answer(store, GetMessage(name, message_id))[0].final_state.what == "forgotten"
         self.compare_notes(store, queue, name)
+        self.compare_origins(store, queue, name)
+        found, _ = answer(store, FindRetries(name))
+        clock_ms = records.decode_shard(store.get(keys.SHARD_KEY)).clock_ms
+        assert (
+            sorted(first + offset for first, count in found.runs for offset in range(count))
+            == [message.message_id for message in queue.messages if message.waits_for_retry(clock_ms)]
+            or self.first_level < 8
+        ), "the timers of level 7 are in another lane"
         tasks, _ = answer(store, ListRedrives(name))
         assert isinstance(tasks, RedriveTasks)
         expected = [(number, *task.reported()) for number, task in self.model.redrives.of(queue).items()]
         assert [(each.redrive.task, *summary_of(each.redrive)) for each in tasks.tasks] == expected[::-1]
+
+    def compare_origins(self, store: Store, queue: Queue, name: str) -> None:
+        found = {}
+        while runs := answer(store, ListOrigins(name, max(found, default=0), 40))[0].runs:
+            for run in runs:
+                found |= {
+                    run.message_id + offset: (run.state, run.origin and run.origin.behind(offset))
+                    for offset in range(run.count)
+                }
+        assert {message_id: each for message_id, each in found.items() if each[0] != "gone"} == {
+            message.message_id: (message.state, message.origin_in(name)) for message in queue.messages
+        }
 
     def compare_final_state(self, store: Store, queue: Queue, query: GetMessage) -> None:
         """The final state of a removed message is either correct or reported as forgotten."""

@@ -137,6 +137,8 @@ def check_records(store: Store) -> None:
         assert bool(queue.histories) <= bool(queue.history_due_ms)
     check_filter_indexes(store, queues)
     check_lifetimes(store, queues)
+    for key, _ in store.scan(keys.ORIGINS):
+        assert store.get(keys.CHUNKS + key[2:]) is not None, "an origin record goes with its chunk"
     check_topic_dedups(store)
     check_workflows(store, all_timers)
     activities = {(records.decode_activity(value).check_ms, key[1:]) for key, value in store.scan(b"X")}

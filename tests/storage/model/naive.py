@@ -46,6 +46,7 @@ from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Rec
 from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
+from trimaran.storage.operations.retries import RetriedNow, RetryNow
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack, Settled
@@ -161,6 +162,7 @@ class Naive:
             | Nack
             | Extend
             | EndLeases
+            | RetryNow
             | DeleteQueue
             | PurgeQueue
             | ChangeMessage
@@ -188,6 +190,12 @@ class Naive:
                 return self.receiving.receive(queue, operation, actual)
             case EndLeases():
                 return self.end_leases(queue, operation)
+            case RetryNow():
+                ids = {first + offset for first, count in operation.runs for offset in range(count)}
+                waiting = [m for m in queue.messages if m.message_id in ids and m.waits_for_retry(self.now_ms)]
+                for message in waiting:
+                    message.due_ms = self.now_ms
+                return RetriedNow(len(waiting))
             case DeactivateConsumer():
                 if queue.active == operation.consumer:
                     queue.active_until_ms = min(queue.active_until_ms, self.now_ms)
@@ -488,6 +496,8 @@ class Naive:
         )
         moved = Message(destination.next_id, message.content, self.now_ms, kept, due_ms=due_ms, dead=dead)
         self.lifetimes.moved(queue, message, moved)
+        if self.level >= 10:
+            moved.origin = message.origin_in(next(name for name, each in self.queues.items() if each is queue))
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.rank = rank(destination.settings, kept.priority, self.now_ms)
         self.arrive(destination, moved)

@@ -11,7 +11,7 @@ from tests.storage.model.activity import Activity
 from tests.storage.model.filter_indexes import FilterIndex
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.options import Options
-from trimaran.storage.records import DEAD, Counts, DeadLetterInfo
+from trimaran.storage.records import DEAD, Counts, DeadLetterInfo, Origin
 from trimaran.storage.settings import QueueSettings, Rate
 
 Body = tuple[bytes, bytes]
@@ -45,6 +45,8 @@ class Message:
     last_ms: int = 0
     consumer: str = ""
     dead: DeadLetterInfo | None = None
+    origin: Origin | None = None
+    """From level 10: its identity before its first move."""
     redriven: int = 0
     ready_ms: int = 0
     """When it became ready, if that is later than its send."""
@@ -58,6 +60,14 @@ class Message:
     """The index of the log entry in which it arrived or was last edited."""
     seen: set[int] = field(default_factory=set)
     """The filter indexes that it has been matched against."""
+
+    def origin_in(self, queue: str) -> Origin:
+        if self.origin is None and self.dead is not None and not self.redriven:
+            return Origin(self.dead.queue, self.dead.message_id, self.dead.sent_ms)
+        return self.origin or Origin(queue, self.message_id, self.sent_ms)
+
+    def waits_for_retry(self, now_ms: int) -> bool:
+        return self.state == "delayed" and self.due_ms > now_ms and self.ready_ms > 0
 
     @property
     def bytes(self) -> int:
