@@ -77,7 +77,9 @@ def application(
     app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
     app[CONTEXT] = GatewayContext(client, keys.seal_file, settings.request_timeout_ms)
-    app[SENDER] = sender = Sender(AllowList.parse(settings.push_allow), OwnPorts(client))
+    app[SENDER] = sender = Sender(
+        AllowList.parse(settings.push_allow), OwnPorts(client), settings.push_proxy, settings.push_response_bytes
+    )
     app.on_cleanup.append(lambda _: sender.close())
     app[endpoint.SUBSCRIPTION_NAMES] = SubscriptionNames(client)
     app[TARGETS] = Cached(list[PushTargetInfo]())

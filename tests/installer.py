@@ -152,7 +152,7 @@ def plan(names: Collection[str]) -> list[Step]:
         action = partial(install_from_conda, programs.folder(package), package)
         steps.append(Step(f"{package}: from conda-forge, into {home}", action, requires("micromamba")))
     if "javascript" in names and not npm.is_installed():
-        description = f"the AWS SDK for JavaScript and axe: from npm, into {os.path.relpath(npm.PLACE)}"
+        description = f"the AWS SDK for JavaScript, Express and axe: from npm, into {os.path.relpath(npm.PLACE)}"
         obstacle = requires("npm") if npm.has_node() else f"this needs Node.js {npm.NODE_MIN} or newer"
         steps.append(Step(description, install_javascript, obstacle))
     for package, files in suites.FILES.items():

@@ -37,10 +37,11 @@ ANONYMOUS = Sender(Grant(AccessKey("anonymous", "", roles=(), queues=())), None)
 """A sender without any right."""
 
 
-def is_subscribe_url(request: web.Request) -> bool:
-    """Whether an endpoint is visiting its `SubscribeURL`, whose token is its credential."""
+def has_url_token(request: web.Request) -> bool:
+    """Whether an endpoint is visiting its `SubscribeURL` or its `UnsubscribeURL`, whose token is its credential."""
     is_get = request.method == "GET" and "X-Amz-Target" not in request.headers
-    return is_get and request.query.getall("Action", None) == ["ConfirmSubscription"] and "Token" in request.query
+    actions = request.query.getall("Action", None) if is_get and "Token" in request.query else None
+    return actions in (["ConfirmSubscription"], ["Unsubscribe"])
 
 
 async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[Sender, bytes]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple, Protocol
 
 from trimaran.api.aws.errors import AwsError, common, sqs
@@ -89,6 +89,15 @@ class Call:
     pauses: bool = True
     location: Location = DEFAULT_LOCATION
     is_for_dotnet: bool = False
+    url_token: str = ""
+    """The `Token` of an unsigned GET, which an SNS endpoint has instead of an access key."""
+    unrestricted_submit: Callable[[], Submit] | None = None
+
+    def with_all_rights(self) -> Call:
+        """Return this call without the checks of its access key, for a step that a verified token allows."""
+        assert self.unrestricted_submit is not None
+        submit = self.unrestricted_submit()
+        return replace(self, submit=submit, submit_unmetered=submit)
 
     async def do(
         self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None

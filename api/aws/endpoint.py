@@ -27,7 +27,7 @@ from trimaran.api.access.rights import Grant
 from trimaran.api.access.signing import CERTIFICATE_PATH
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.aws import protocols, query
-from trimaran.api.aws.authentication import ANONYMOUS, access_errors, authenticate, check_unsigned_get, is_subscribe_url
+from trimaran.api.aws.authentication import ANONYMOUS, access_errors, authenticate, check_unsigned_get, has_url_token
 from trimaran.api.aws.calls import Call, IdempotencyKey, Submit
 from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
@@ -95,7 +95,7 @@ async def _handle(request: web.Request) -> web.Response:
     refusal = None
     dialect = SQS_JSON if "X-Amz-Target" in request.headers else SQS_QUERY
     try:
-        if is_subscribe_url(request):
+        if has_url_token(request):
             sender = ANONYMOUS
             body = b""
         else:
@@ -249,6 +249,8 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
         pauses,
         location_of(signature),
         _is_from_dotnet(request) and not request.app[SETTINGS].sns_certificate_url_for_dotnet,
+        request.query["Token"] if grant is ANONYMOUS.grant else "",
+        lambda: submit_through(Submitter(request.app, Grant(None), access_errors(service, action))),
     )
 
 

@@ -34,7 +34,17 @@ from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.settings import QueueSettings
 
 DELAYS = {60_000: "1 min", 600_000: "10 min", 3_600_000: "1 h", 86_400_000: "1 d", 604_800_000: "7 d"}
-_PROPERTIES: Final = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
+_PROPERTIES: Final = (
+    "priority",
+    "group",
+    "dedup_id",
+    "producer",
+    "consumer",
+    "schedule",
+    "topic",
+    "routing_key",
+    "webhook_id",
+)
 _TIMES: Final = ("expires", "first_delivered", "last_delivered", "occurrence")
 _EVENTS = {
     "leased": "Received by {who}",
@@ -96,12 +106,15 @@ async def show(visit: Visit) -> web.Response:
         if message is not None and "dead" in message and message["state"] != "dead":
             why = [_describe_dead_letter(message["dead"]), *(why if found["reasons"] else [])]
     is_dead = message is not None and is_dead_letter(message, queue)
-    timeline = _timeline(await _histories(visit, queue, history), message)
+    histories = await _histories(visit, queue, history)
+    responses = [each["failed_response"] for _, each in histories if "failed_response" in each]
+    timeline = _timeline(histories, message)
     last_error = error_block(_last_reason(timeline, message, fate))
     _add_error_blocks(timeline, last_error)
     return await visit.render(
         "message.html",
         last_error=last_error,
+        failed_response=responses[-1] if responses else None,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
         same_reason=reason_link(visit, message["dead"]) if message is not None and is_dead else {},

@@ -21,7 +21,7 @@ STATES = {
     "active": "Messages are posted as they become ready.",
     "throttled": "The endpoint has asked for a pause.",
     "failing": "Several requests in a row have failed. Deliveries continue.",
-    "probing": "The endpoint seems to be down. It gets one request at a time until it recovers.",
+    "probing": "The endpoint seems to be down. It gets few requests until one succeeds.",
     "disabled": "The endpoint has responded 410. Messages are kept until the target is resumed.",
 }
 OVERLAPS = {86_400_000: "for 24 hours", 3_600_000: "for 1 hour", 604_800_000: "for 7 days", 0: "no longer"}
@@ -64,6 +64,9 @@ async def _perform(visit: Visit) -> web.Response:
         case "resume":
             await visit.call("POST", f"{path}/resume")
             return visit.redirect(here, "push-resumed")
+        case "retry-now":
+            await visit.call("POST", path_of(visit.path_params["queue"], "retry-now"))
+            return visit.redirect(here, "retried-now")
         case "delete":
             await visit.call("DELETE", path)
             return visit.redirect(here, "push-deleted")

@@ -143,6 +143,7 @@ class ListedOut(MessageOut):
     timestamp: Time
     last_delivered: NotRequired[Time]
     consumer: NotRequired[Annotated[str, describe("The consumer of the latest delivery.")]]
+    webhook_id: NotRequired[Annotated[str, describe("Its id in push requests, if push is on. Not in lists.")]]
 
 
 def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key: str = "") -> tuple[bytes, bytes]:

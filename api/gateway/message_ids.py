@@ -15,6 +15,7 @@ import math
 from functools import lru_cache
 
 from trimaran.storage.operations.receive import Delivery
+from trimaran.storage.records import Origin
 from trimaran.storage.settings import MINUTE_MS
 
 SWITCH_DELAY_MS = 5 * MINUTE_MS
@@ -51,6 +52,10 @@ class MessageIds:
         else:
             digits = hashlib.blake2b(f"{queue} {message_id} {sent_ms}".encode(), digest_size=16).hexdigest()
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_VARIANT[digits[16]]}{digits[17:20]}-{digits[20:]}"
+
+    def of_origin(self, origin: Origin, position: int) -> str:
+        """Return the `webhook-id` of the message at `position` of a run. Unlike in SQS, a redrive keeps that."""
+        return self.of(origin.queue, origin.message_id + position, origin.sent_ms)
 
     def of_delivery(self, queue: str, delivery: Delivery, position: int) -> str:
         """Return the id of a received message, which does not change when it is dead-lettered."""

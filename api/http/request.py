@@ -24,6 +24,7 @@ from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
 from trimaran.api.input.json_errors import choices_at, syntax_error
 from trimaran.api.input.text import as_utf8
+from trimaran.api.push.proxy import Proxy
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -89,6 +90,8 @@ class HttpSettings:
     flow_file: Path | None = None
     push_allow: str = ""
     sns_certificate_url_for_dotnet: bool = False
+    push_proxy: Proxy | None = None
+    push_response_bytes: int = 0
 
 
 MESSAGE_ID_MAX = 2**53 - 1

@@ -27,7 +27,7 @@ from trimaran.api.native.push_formats import (
 )
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.api.push.allow_list import ALLOW_REMEDY
-from trimaran.api.push.endpoints import Endpoint, check_headers, open_endpoint, parse_url, seal_endpoint
+from trimaran.api.push.endpoints import MASK, Endpoint, check_headers, open_endpoint, parse_url, seal_endpoint
 from trimaran.api.push.payloads import Message, webhook_payload
 from trimaran.api.push.responses import Kind
 from trimaran.api.push.sender import SENDER, Destination
@@ -137,8 +137,9 @@ async def test_push_target(request: web.Request) -> web.Response:
     )
     duration_ms = round(1000 * (time.monotonic() - began_s))
     is_delivered = result.kind is Kind.DELIVERED
+    node = router_of(request).node
     return respond(
-        request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, router_of(request).node)
+        request, PushTrialOut(is_delivered, result.status, result.reason, duration_ms, node, result.excerpt or UNSET)
     )
 
 
@@ -184,7 +185,7 @@ async def _check_url(request: web.Request, text: str) -> None:
         url = parse_url(text)
     except ValueError as error:
         raise invalid("$.url", str(error), "Give a URL such as https://app.example/hooks/mail.") from None
-    if url.password == "****":
+    if MASK in (url.password, url.user):
         raise invalid("$.url", "its password is masked", "Give the password, or omit the URL to keep it.")
     if (refusal := await request.config_dict[SENDER].check_url(url)) is not None:
         raise Problem(409, "push-not-allowed", "This URL may not be called", f"{refusal.value}.", remedy=ALLOW_REMEDY)

@@ -65,13 +65,18 @@ class PushTrialOut(msgspec.Struct):
     reason: str
     duration_ms: Count
     node: Annotated[str, describe("The node that sent the request.")]
+    response: (
+        Annotated[str, describe("The start of a failed response's body, with --push-response-bytes.")] | UnsetType
+    ) = UNSET
 
 
 class PushTargetOut(msgspec.Struct, kw_only=True):
     """A push target and its health."""
 
     queue: str
-    url: Annotated[str | None, describe("Without its password; null if it was encrypted with another seal key.")]
+    url: Annotated[
+        str | None, describe("Without its password or token; null if it was encrypted with another seal key.")
+    ]
     timeout_ms: Count
     concurrency: Count
     header_names: list[str]
@@ -80,7 +85,7 @@ class PushTargetOut(msgspec.Struct, kw_only=True):
         TargetState,
         describe(
             "throttled: the endpoint has sent Retry-After. failing: five requests in a row have failed. probing: the "
-            "endpoint seems to be down, and gets one request at a time. disabled: it has responded 410."
+            "endpoint seems to be down, and gets requests at a low rate. disabled: it has responded 410."
         ),
     ]
     reason: Annotated[str, describe("The cause, if the latest request has failed or push is off.")] | UnsetType = UNSET

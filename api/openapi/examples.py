@@ -240,6 +240,7 @@ EXAMPLES: tuple[Example, ...] = (
     ),
     Example("POST /v1/queues/orders/pause"),
     Example("POST /v1/queues/orders/resume"),
+    Example("POST /v1/queues/orders/retry-now", response={"retried": 0}),
     Example("POST /v1/queues/orders/purge", response={"purged": 1}),
     Example("DELETE /v1/queues/orders", None, 204),
     # --- dead letters -------------------------------------------------------------------------------------------------

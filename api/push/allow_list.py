@@ -35,6 +35,7 @@ class Refusal(Enum):
     NEEDS_HTTPS = "plain HTTP needs a range in the node's --push-allow, where public covers only HTTPS"
     NEVER = "--push-allow never covers link-local, metadata, multicast or unspecified addresses"
     OWN_PORT = "--push-allow never covers the cluster's own ports"
+    UNRESOLVED = "the node cannot resolve the host name, so a proxy needs HTTPS, and public in --push-allow"
 
 
 class AllowList(NamedTuple):

@@ -2,12 +2,17 @@
 
 Half of each limit is reserved for targets that have nothing in flight. Slow endpoints can therefore take at most the
 other half, plus one request each. Targets that must wait are served in turn.
+
+A receive reserves memory for the largest message until it returns. That limits how many receives run at once, but not
+the number of requests that a target gets when its turn comes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import OrderedDict
+from typing import NamedTuple
 
 from trimaran.storage.limits import PROPERTIES_BYTES_MAX
 from trimaran.storage.settings import LIMITS
@@ -29,6 +34,12 @@ class Share:
         self.requests = 0
 
 
+class _Waiter(NamedTuple):
+    turn: int
+    wanted: int
+    granted: asyncio.Future[int]
+
+
 class Capacity:
     """Counts the requests and bytes in flight."""
 
@@ -36,14 +47,17 @@ class Capacity:
         self._requests_max = requests_max
         self._bytes_max = bytes_max
         self.requests = self.bytes = 0
-        self._idle: OrderedDict[Share, tuple[int, asyncio.Future[int]]] = OrderedDict()
-        self._busy: OrderedDict[Share, tuple[int, asyncio.Future[int]]] = OrderedDict()
-        """The waiting targets without and with requests in flight, and the number that each wants."""
+        self._turns = itertools.count()
+        self._idle: OrderedDict[Share, _Waiter] = OrderedDict()
+        self._busy: OrderedDict[Share, _Waiter] = OrderedDict()
+        """The waiting targets without and with requests in flight."""
+        self._first_receives: set[Share] = set()
+        """The targets that had nothing in flight when their current receive began. Those use the reserved half."""
 
     async def reserve(self, share: Share, wanted: int) -> int:
-        """Reserve `RESERVED_BYTES` and from 1 to `wanted` requests, and return their number."""
+        """Reserve a receive and from 1 to `wanted` requests, and return their number. Then call `end_receive`."""
         granted: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        (self._busy if share.requests else self._idle)[share] = (wanted, granted)
+        (self._busy if share.requests else self._idle)[share] = _Waiter(next(self._turns), wanted, granted)
         self._grant()
         try:
             return await granted
@@ -51,11 +65,16 @@ class Capacity:
             self._idle.pop(share, None)
             self._busy.pop(share, None)
             if not granted.cancelled():
-                self.release(share, granted.result(), RESERVED_BYTES)
+                self.end_receive(share, granted.result())
             raise
 
+    def end_receive(self, share: Share, requests: int) -> None:
+        """Free a reservation, after `add` has counted the messages that were received."""
+        self._first_receives.discard(share)
+        self.release(share, requests, RESERVED_BYTES)
+
     def add(self, share: Share, requests: int, size: int) -> None:
-        """Count requests and bytes without waiting, in place of a reservation that is about to be released."""
+        """Count requests and bytes without waiting."""
         share.requests += requests
         self.requests += requests
         self.bytes += size
@@ -69,15 +88,16 @@ class Capacity:
             self._grant()
 
     def _grant(self) -> None:
-        for line, divisor in ((self._idle, 1), (self._busy, 2)):
-            while line and self._free_requests(divisor):
-                share, (wanted, granted) = line.popitem(last=False)
-                if not granted.cancelled():
-                    count = max(1, min(wanted, self._free_requests(2)))
-                    self.add(share, count, RESERVED_BYTES)
-                    granted.set_result(count)
-
-    def _free_requests(self, divisor: int) -> int:
-        """Return the requests that are left of that fraction of the limits."""
-        has_memory = self.bytes + RESERVED_BYTES <= self._bytes_max // divisor
-        return max(0, self._requests_max // divisor - self.requests) if has_memory else 0
+        while self.requests < self._requests_max and self.bytes + RESERVED_BYTES <= self._bytes_max:
+            shared_bytes = self.bytes + RESERVED_BYTES * (1 - len(self._first_receives))
+            shared = self._requests_max // 2 - self.requests if shared_bytes <= self._bytes_max // 2 else 0
+            lines = [line for line in (self._idle, self._busy) if line and (shared > 0 or line is self._idle)]
+            if not lines:
+                return
+            share, waiter = min(lines, key=lambda line: next(iter(line.values())).turn).popitem(last=False)
+            if not waiter.granted.cancelled():
+                if not share.requests:
+                    self._first_receives.add(share)
+                count = max(1, min(waiter.wanted, shared))
+                self.add(share, count, RESERVED_BYTES)
+                waiter.granted.set_result(count)

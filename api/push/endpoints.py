@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Mapping
 from ipaddress import ip_address
+from urllib.parse import quote
 
 import msgspec
 from yarl import URL
@@ -13,12 +15,13 @@ from trimaran.api.access.sealing import SealError, SealFile
 from trimaran.storage.records.push import PushTarget
 
 URL_CHARACTERS_MAX = 2048
+MASK = "****"
 HEADERS_MAX = 32
 HEADERS_BYTES_MAX = 8192
 
 _HOST = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+", re.ASCII)
 _NUMERIC_HOST = re.compile(r"[0-9.]+|.*:.*")
-_PASSWORD = re.compile(r"\A([^/]*//[^/?#:]*:)[^/?#]*@")
+_CREDENTIALS = re.compile(r"\A([^/]*//)(?:([^/?#:]*:)[^/?#]+|[^/?#]+)@")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
 _HEADER_VALUE = re.compile(r"[ -~]*", re.ASCII)
 _RESERVED_HEADER = re.compile(
@@ -34,6 +37,10 @@ class SnsDetails(msgspec.Struct, frozen=True):
     base_url: str
     """The URL at which the subscriber reached the cluster. --public-url takes precedence."""
     delivery_policy: str = ""
+    retry_delays_s: list[int] = []
+    """The delay before each retry, by the effective policy. If empty, the queue's backoff applies."""
+    may_unsubscribe: bool = False
+    """Whether the endpoint can unsubscribe by visiting the `UnsubscribeURL`."""
 
 
 class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -58,8 +65,8 @@ class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def masked_url(self) -> str:
-        """The URL with its password replaced, as SNS shows it."""
-        return _PASSWORD.sub(r"\1****@", self.url)
+        """The URL with its password replaced, as SNS shows it. A user without a password is a token, and secret."""
+        return _CREDENTIALS.sub(rf"\1\2{MASK}@", self.url)
 
 
 def seal_endpoint(seal_file: SealFile, queue: str, endpoint: Endpoint) -> bytes:
@@ -79,7 +86,7 @@ def open_endpoint(seal_file: SealFile, target: PushTarget) -> Endpoint | None:
 def parse_url(text: str) -> URL:
     """Parse an endpoint's URL. Raises `ValueError`, whose message does not quote it.
 
-    A path and a query in ASCII are sent exactly as they were given, because they may carry a signature.
+    The ASCII characters of the path and the query are sent exactly as given, because they may carry a signature.
     """
     if len(text) > URL_CHARACTERS_MAX:
         raise ValueError(f"it has more than {URL_CHARACTERS_MAX} characters")
@@ -95,9 +102,8 @@ def parse_url(text: str) -> URL:
         is_valid = False
     if not is_valid:
         raise ValueError("it is not an http or https URL with a valid host and port")
-    if not text.isascii():
-        return url
-    return URL(f"{url.scheme}://{url.raw_authority}{URL(text, encoded=True).raw_path_qs}", encoded=True)
+    path = quote(URL(text, encoded=True).raw_path_qs, safe=string.punctuation)
+    return URL(f"{url.scheme}://{url.raw_authority}{path}", encoded=True)
 
 
 def check_headers(headers: Mapping[str, str]) -> None:

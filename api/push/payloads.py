@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+import string
 from collections.abc import Callable
 from typing import Protocol
+from urllib.parse import quote
 
 import msgspec
 
@@ -15,10 +18,14 @@ from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.webhooks import signature_headers
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.operations.receive import Delivery
-from trimaran.storage.properties import decode_properties
+from trimaran.storage.properties import Properties, decode_properties
 from trimaran.storage.records.push import PushTarget
 
 _JSON = "application/json"
+_MEDIA_TYPE = re.compile(r"[\w.+-]{1,127}/[\w.+-]{1,127}( *;[ -~]{0,255})?", re.ASCII)
+_EVENT_HEADER = re.compile(r"ce-[a-z0-9]+", re.ASCII)
+_UNESCAPED = string.punctuation.replace('"', "").replace("%", "")
+"""The characters that CloudEvents does not percent-encode in a header, besides letters and digits."""
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
@@ -29,7 +36,7 @@ class Message(msgspec.Struct, frozen=True):
     position: int
     stored: StoredMessage
     uuid: str
-    """Its `MessageId` in SQS, which is the same for all attempts."""
+    """The `MessageId` that its send had in SQS. It is the same for all attempts, in all queues."""
 
     @property
     def id(self) -> int:
@@ -58,12 +65,12 @@ def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) ->
     properties = decode_properties(message.stored.properties)
     if target.settings.format == "message":
         body = _as_document(target.queue, message)
-        content_type = _JSON
+        content = {"content-type": _JSON}
     else:
         body = bytes(message.stored.body)
-        content_type = "application/octet-stream" if properties.binary else _type_of_text(body)
+        content = _content_headers(properties, body)
     headers = {
-        "content-type": content_type,
+        **content,
         "trimaran-queue": target.queue,
         "trimaran-message-id": str(message.id),
         "trimaran-attempt": str(message.delivery.attempt),
@@ -72,6 +79,18 @@ def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) ->
     if isinstance(parent := properties.attributes.get(TRACEPARENT), str):
         headers |= trace_attributes(parent, str(properties.attributes.get(TRACESTATE, "")))
     return headers, body
+
+
+def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
+    """Return the content type, and for a CloudEvent the other headers of the binary mode."""
+    texts = {name: value for name, value in properties.attributes.items() if isinstance(value, str)}
+    content_type = texts.get("content-type", "")
+    if not _MEDIA_TYPE.fullmatch(content_type):
+        content_type = "application/octet-stream" if properties.binary else _type_of_text(body)
+    headers = {"content-type": content_type}
+    if "ce-specversion" in texts:
+        headers |= {name: quote(text, _UNESCAPED) for name, text in texts.items() if _EVENT_HEADER.fullmatch(name)}
+    return headers
 
 
 def _type_of_text(body: bytes) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from typing import Any
+from weakref import WeakSet
 
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.push.capacity import Capacity
@@ -16,6 +17,7 @@ from trimaran.api.push.payloads import SnsFormat
 from trimaran.api.push.sender import Sender
 from trimaran.api.push.stored_targets import all_pages
 from trimaran.api.push.target import Target
+from trimaran.api.push.window import Window
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.operations.entry import Operation
@@ -39,6 +41,7 @@ class Pusher:
         self._sender = sender
         self._sns = sns
         self.capacity = Capacity()
+        self._outages = WeakSet[Window]()
         self._consumers: dict[int, dict[str, Consumer]] = {}
         """By shard and queue."""
         self._versions: dict[int, tuple[int, int, int]] = {}
@@ -93,14 +96,15 @@ class Pusher:
             consumers.pop(queue).stop()
         for queue, info in wanted.items():
             if queue not in consumers:
-                consumers[queue] = Consumer(
-                    self._context, self._sender, self.capacity, Target(self._context, self._sns, info)
-                )
+                consumers[queue] = Consumer(self._context, self._sender, self.capacity, self._target(info))
                 task = asyncio.create_task(consumers[queue].run())
                 task.add_done_callback(self._on_exit)
                 self._running[task] = consumers[queue]
             elif consumers[queue].target.record.version != info.target.version:
-                consumers[queue].change(Target(self._context, self._sns, info))
+                consumers[queue].change(self._target(info))
+
+    def _target(self, info: PushTargetInfo) -> Target:
+        return Target(self._context, self._sns, info, self._outages)
 
     def _on_exit(self, task: asyncio.Task[None]) -> None:
         del self._running[task]

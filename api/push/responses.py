@@ -29,6 +29,11 @@ class Kind(Enum):
     """This node may not or cannot send the request."""
     GONE = auto()
 
+    @property
+    def has_reached_endpoint(self) -> bool:
+        """Whether the request was sent, so that the result may depend on the message."""
+        return self not in (Kind.UNREACHABLE, Kind.BLOCKED)
+
 
 class Result(msgspec.Struct, frozen=True):
     """The result of one request."""
@@ -38,6 +43,10 @@ class Result(msgspec.Struct, frozen=True):
     status: int | None = None
     pause_ms: int = 0
     """The pause that the endpoint has asked for."""
+    delay_ms: int = 0
+    """The delay that it has asked for, for this message alone."""
+    excerpt: str = ""
+    """The start of a failed response's body, if the operator allows that."""
 
 
 _KINDS = {
@@ -55,11 +64,12 @@ def result_of(status: int, retry_after: str, now_s: float) -> Result:
     reason = _REASONS.get(status) or f"HTTP {status}"
     if 300 <= status < 400:
         reason += ": redirects are not followed"
-    pause_ms = _pause_ms(retry_after.strip(), now_s) if status in (429, 503) else 0
-    return Result(_KINDS.get(status, Kind.FAILED), reason, status, pause_ms)
+    kind = _KINDS.get(status, Kind.FAILED)
+    wait_ms = _wait_ms(retry_after.strip(), now_s) if retry_after and kind not in (Kind.DELIVERED, Kind.GONE) else 0
+    return Result(kind, reason, status, wait_ms) if status in (429, 503) else Result(kind, reason, status, 0, wait_ms)
 
 
-def _pause_ms(retry_after: str, now_s: float) -> int:
+def _wait_ms(retry_after: str, now_s: float) -> int:
     try:
         if _SECONDS.fullmatch(retry_after):
             pause_s = float(retry_after)

@@ -1,64 +1,109 @@
-"""Acks and nacks the messages of one target in the background, so that the next request need not wait for that."""
+"""Submits the acks, nacks and extensions of one target. The next request waits for none of them."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from typing import TypeVar
 
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack
+from trimaran.storage.levels import RETRY_NOW_LEVEL
+from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.retries import RetryNow
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack
 
+LEASE_MS = 10_000
+"""The length of a short lease, and the time by which that of a FIFO message outlasts the request's timeout."""
 RETRY_S = 0.25
 """Pause between the attempts of a settlement while the cluster is unavailable."""
 RETRY_FOR_S = 60.0
 """How long a settlement is retried. If it fails for good, the message is delivered again."""
 
+_T = TypeVar("_T")
+
 
 class Settler:
-    """Submits each nack alone, and the acks in batches."""
+    """Submits each nack alone, and everything else in batches."""
 
     def __init__(self, context: GatewayContext, queue: str, tasks: asyncio.TaskGroup) -> None:
         self._context = context
         self._queue = queue
         self._tasks = tasks
-        self._acks: list[tuple[int, int, str]] = []
+        self._acks: list[tuple[int, int]] = []
+        self._notes: dict[int, str] = {}
         self._is_acking = False
 
     def ack(self, token: int, message_id: int, note: str = "") -> None:
         """Ack a message, with a note for its history."""
-        self._acks.append((message_id, token, note))
+        self._acks.append((message_id, token))
+        if note:
+            self._notes[message_id] = note
         if not self._is_acking:
             self._is_acking = True
             self._tasks.create_task(self._submit_acks())
 
-    def nack(self, token: int, message_id: int, delay_ms: int, reason: str, *, is_attempt: bool) -> None:
-        """Return a message to its queue."""
-        nack = Nack(self._queue, [Claim(token, message_id, 1)], delay_ms, reason, unseen=not is_attempt)
-        self._tasks.create_task(self._submit(nack))
+    def nack(
+        self, token: int, message_id: int, delay_ms: int, reason: str, *, is_attempt: bool, note: str = ""
+    ) -> None:
+        """Return a message to its queue. Only an extension can store a note without an ack."""
+        claims = [Claim(token, message_id, 1)]
+        noting = [Extend(self._queue, claims, LEASE_MS, notes={message_id: note})] if note else []
+        nack = Nack(self._queue, claims, delay_ms, reason, unseen=not is_attempt)
+        self._tasks.create_task(self._persist(*noting, nack))
+
+    async def extend(self, leases: list[tuple[int, int]]) -> bool:
+        """Extend leases, given as (message id, token). Return whether the cluster has responded."""
+        operations = [Extend(self._queue, _claims(batch), LEASE_MS) for batch in _batches(sorted(leases))]
+        return all(await asyncio.gather(*map(self._submit, operations)))
+
+    async def retry_now(self, message_ids: list[int]) -> bool:
+        """End the delays of messages, if the cluster's level allows that. Return whether it has responded."""
+        for batch in _batches(message_ids) if self._context.level >= RETRY_NOW_LEVEL else ():
+            if not await self._submit(RetryNow(self._queue, [(each, 1) for each in batch])):
+                return False
+        return True
 
     async def _submit_acks(self) -> None:
         while self._acks:
             acks = sorted(self._acks)
+            notes = self._notes
             self._acks = []
-            batches = (acks[start : start + SPANS_MAX] for start in range(0, len(acks), SPANS_MAX))
-            await asyncio.gather(*(self._submit(self._as_operation(batch)) for batch in batches))
+            self._notes = {}
+            operations = [
+                Ack(self._queue, _claims(batch), notes={each: notes[each] for each, _ in batch if each in notes})
+                for batch in _batches(acks)
+            ]
+            await asyncio.gather(*map(self._persist, operations))
         self._is_acking = False
 
-    def _as_operation(self, acks: list[tuple[int, int, str]]) -> Ack:
-        claims: list[Claim] = []
-        for message_id, token, _ in acks:
-            if claims and (last := claims[-1]).token == token and last.message_id + last.count == message_id:
-                claims[-1] = Claim(token, last.message_id, last.count + 1)
-            else:
-                claims.append(Claim(token, message_id, 1))
-        return Ack(self._queue, claims, notes={message_id: note for message_id, _, note in acks if note})
-
-    async def _submit(self, operation: Ack | Nack) -> None:
+    async def _persist(self, *operations: Operation) -> None:
         deadline_s = time.monotonic() + RETRY_FOR_S
-        while time.monotonic() < deadline_s:
-            with suppress(ClusterError):
-                await self._context.router.submit(operation, timeout_ms=self._context.timeout_ms)
-                return
-            await asyncio.sleep(RETRY_S)
+        for operation in operations:
+            while time.monotonic() < deadline_s:
+                if await self._submit(operation):
+                    break
+                await asyncio.sleep(RETRY_S)
+
+    async def _submit(self, operation: Operation) -> bool:
+        try:
+            await self._context.router.submit(operation, timeout_ms=self._context.timeout_ms)
+        except ClusterError:
+            return False
+        return True
+
+
+def _batches(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+    return (items[start : start + SPANS_MAX] for start in range(0, len(items), SPANS_MAX))
+
+
+def _claims(leases: Sequence[tuple[int, int]]) -> list[Claim]:
+    """Join the consecutive messages of one lease."""
+    claims: list[Claim] = []
+    for message_id, token in leases:
+        if claims and (last := claims[-1]).token == token and last.message_id + last.count == message_id:
+            claims[-1] = Claim(token, last.message_id, last.count + 1)
+        else:
+            claims.append(Claim(token, message_id, 1))
+    return claims

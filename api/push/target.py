@@ -1,19 +1,23 @@
-"""One version of a push target: its decrypted endpoint, its breaker, and the requests for its messages."""
+"""One version of a push target: its decrypted endpoint, its window, and the requests for its messages."""
 
 from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import MutableSet
 
 from trimaran.api.gateway.context import GatewayContext
-from trimaran.api.push.breaker import Breaker
 from trimaran.api.push.endpoints import open_endpoint
 from trimaran.api.push.payloads import Message, Payload, SnsEncoder, SnsFormat, webhook_payload
 from trimaran.api.push.responses import Kind, Result
 from trimaran.api.push.sender import Destination
 from trimaran.api.push.stored_targets import UNREADABLE
+from trimaran.api.push.window import Window
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.push.commands import ReportPushHealth
 from trimaran.storage.operations.push.queries import PushTargetInfo
+from trimaran.storage.operations.queues import GetQueue
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records.push import TargetState
 from trimaran.storage.rules.dead_letters import backoff_ms
 from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettings
@@ -29,13 +33,19 @@ pause. Only that pause lasts longer, because a resume can end it.
 class Target:
     """A change replaces this object, so the late results of the earlier version do not affect the new one."""
 
-    def __init__(self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo) -> None:
+    def __init__(
+        self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo, outages: MutableSet[Window]
+    ) -> None:
+        """`outages` has the windows of all the node's targets that are in an outage."""
         self._context = context
         self.sns = sns
         self.info = info
         self.record = info.target
-        self.breaker = Breaker(info.target.health, time.monotonic(), time.time_ns() // 1_000_000)
-        self._reported = (info.target.health.state, info.target.health.reason, self.breaker.paused_until_s)
+        self.outages = outages
+        self.window = Window(info.target.health, time.monotonic(), time.time_ns() // 1_000_000, outages)
+        self.is_fifo: bool | None = None
+        """None until `prepare` has succeeded."""
+        self._reported = (info.target.health.state, info.target.health.reason, self.window.paused_until_s)
         self._destination: Destination | None = None
         self._sns_encoder: SnsEncoder | None = None
 
@@ -49,15 +59,24 @@ class Target:
         if self._destination is None:
             endpoint = open_endpoint(self._context.seal_file, self.record)
             if endpoint is None:
-                self.breaker.record(Result(Kind.BLOCKED, UNREADABLE), 0, time.monotonic(), is_probe=True)
+                self._record(Result(Kind.BLOCKED, UNREADABLE))
                 return None
-            if self.breaker.reason == UNREADABLE:
-                self.breaker.record(Result(Kind.DELIVERED, ""), 0, time.monotonic(), is_probe=True)
+            if self.window.reason == UNREADABLE:
+                self._record(Result(Kind.DELIVERED, ""))
             self._destination = Destination(endpoint)
         return self._destination
 
-    async def load_signer(self, destination: Destination) -> None:
-        """Get the current key of SNS, if the target needs it, before messages are leased. Raises `ClusterError`."""
+    def _record(self, result: Result) -> None:
+        self.window.record(result, 0, time.monotonic(), is_repeat=False)
+
+    async def prepare(self, destination: Destination) -> None:
+        """Get the queue's kind and the current key of SNS, before messages are leased. Raises `ClusterError`."""
+        if self.is_fifo is None:
+            query = GetQueue(self.record.queue)
+            queue = (await self._context.router.submit(query, timeout_ms=self._context.timeout_ms)).outcome
+            if isinstance(queue, Refused):
+                raise ClusterError("not_done", queue.code)
+            self.is_fifo = queue.settings.fifo
         if destination.endpoint.sns is not None:
             self._sns_encoder = await self.sns.encoder()
 
@@ -69,17 +88,14 @@ class Target:
 
     def retry_delay_ms(self, token: int, message: Message, result: Result) -> int:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
-        settings = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF)
-        about = message.delivery.about
-        delay_ms = max(
-            backoff_ms(settings, message.delivery.attempt, token, message.id),
-            min(result.pause_ms, THROTTLED_DELAY_MS_MAX),
-        )
-        if result.pause_ms or result.kind not in (Kind.FAILED, Kind.UNAVAILABLE):
-            return delay_ms
-        aside_ms = self.breaker.set_aside_ms(time.monotonic())
-        # A message that has a group is set aside for at most a minute, because it may block the rest of its group.
-        return max(delay_ms, min(aside_ms, MINUTE_MS) if about and about.group else aside_ms)
+        attempt = message.delivery.attempt
+        sns = self._destination.endpoint.sns if self._destination else None
+        if sns is not None and sns.retry_delays_s:
+            delay_ms = SECOND_MS * sns.retry_delays_s[min(attempt, len(sns.retry_delays_s)) - 1]
+        else:
+            settings = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF)
+            delay_ms = backoff_ms(settings, attempt, token, message.id)
+        return max(delay_ms, result.delay_ms, min(result.pause_ms, THROTTLED_DELAY_MS_MAX))
 
     @property
     def is_report_due(self) -> bool:
@@ -95,4 +111,4 @@ class Target:
         self._reported = health
 
     def _health(self) -> tuple[TargetState, str, float]:
-        return self.breaker.state(time.monotonic()), self.breaker.reason, self.breaker.paused_until_s
+        return self.window.state(time.monotonic()), self.window.reason, self.window.paused_until_s

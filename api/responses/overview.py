@@ -50,9 +50,9 @@ class ProblemsOut(TypedDict):
 class FoundMessageOut(TypedDict):
     queue: str
     message_id: int
-    state: Literal["dead", "delayed", "leased", "ready"]
+    state: Literal["dead", "delayed", "gone", "leased", "ready"]
     timestamp: str
-    by: Literal["consumer", "content", "id", "key"]
+    by: Literal["consumer", "content", "id", "key", "webhook_id"]
     excerpt: NotRequired[str]
 
 

@@ -31,3 +31,4 @@ class PushTrialOut(TypedDict):
     reason: str
     duration_ms: int
     node: str
+    response: NotRequired[str]

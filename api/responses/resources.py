@@ -96,6 +96,7 @@ class ListedOut(TypedDict):
     timestamp: str
     topic: NotRequired[str]
     topic_message_id: NotRequired[int]
+    webhook_id: NotRequired[str]
 
 
 class PageOut(TypedDict):
@@ -129,6 +130,12 @@ class EventOut(TypedDict):
     message_id: NotRequired[int]
 
 
+class FailedResponseOut(TypedDict):
+    timestamp: str
+    status: int
+    body: str
+
+
 class HistoryOut(TypedDict):
     message_id: int
     timestamp: str
@@ -136,6 +143,8 @@ class HistoryOut(TypedDict):
     events: list[EventOut]
     forgotten: int
     fate: NotRequired[FinalStateOut]
+    webhook_id: NotRequired[str]
+    failed_response: NotRequired[FailedResponseOut]
 
 
 class ReasonOut(TypedDict):
@@ -273,6 +282,10 @@ class PreviewOut(TypedDict):
 
 class RedrivesOut(TypedDict):
     tasks: list[RedriveOut]
+
+
+class RetriedNowOut(TypedDict):
+    retried: int
 
 
 class PlacedOut(TypedDict):

@@ -41,7 +41,7 @@ x-node: &node
   # A node exits on a fatal error, and recovers from its disk when it restarts.
   restart: always
   # Time to hand over leadership and finish the requests in flight.
-  stop_grace_period: 20s
+  stop_grace_period: 30s
   ulimits:
     nofile: 65536
 

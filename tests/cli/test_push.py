@@ -10,6 +10,7 @@ from standardwebhooks import Webhook
 
 from tests.api.fake_client import gateway
 from tests.api.push_endpoint import SNS_QUEUE, SUBSCRIPTION, TOPIC, pushing, report, subscribe
+from tests.api.validated_requests import ask
 from trimaran.api.openapi.examples import PUSH_SECRET
 from trimaran.cli.main import run
 
@@ -104,3 +105,11 @@ async def test_push_target_that_delivers_nothing_is_explained(trimaran):
         assert "push is off" in await trimaran("push", "show", "mails", "--url", f"127.0.0.1:{without_push.port}")
     await report(trimaran.node, "mails", "disabled", "HTTP 410")
     assert "push disabled: HTTP 410" in await trimaran("message", "why", "mails", "1")
+
+
+async def test_retry_now_reports_the_number_of_messages(trimaran):
+    await trimaran("send", "mails", "x")
+    (message,) = (await ask(trimaran.node, "POST", "/v1/queues/mails/receive", {}))["messages"]
+    await ask(trimaran.node, "POST", "/v1/queues/mails/nack", {"receipts": [message["receipt"]], "delay_ms": 600_000})
+    assert await trimaran("queues", "retry-now", "mails") == "messages of mails retried: 1\n"
+    assert await trimaran("queues", "retry-now", "mails", "--json") == {"retried": 0}

@@ -74,7 +74,9 @@ def test_units_have_a_low_exposure(name):
 
 def test_node_unit_agrees_with_the_node_on_stopping_and_exit_codes():
     unit = settings("trimaran.service")
-    assert int(unit["TimeoutStopSec"][0]) > Config().request_timeout_ms / 1000 + STOP_MARGIN_S
+    assert (
+        int(unit["TimeoutStopSec"][0]) > max(Config().request_timeout_ms, Config().push_drain_ms) / 1000 + STOP_MARGIN_S
+    )
     assert str(EXIT_DISK_FAILED) in unit["RestartPreventExitStatus"][0].split()
     assert unit["OOMPolicy"] == ["continue"], "the node restarts a killed data shard by itself"
 

@@ -19,14 +19,16 @@ from tests.lifetime.contents import BODY_BYTES_MAX, KIB, TAG, Content, aws_conte
 from tests.lifetime.model import TargetModel
 from tests.lifetime.queues import HOUR_S, Queue
 from tests.lifetime.violation import Violation, until_none
+from trimaran.storage.levels import RETRY_NOW_LEVEL
 
 PATH, HEADER, HEADER_VALUE = "/confidential-push-url", "x-api-key", "confidential-push-header"
-SECRET_START = b"confidential-push-secret"
+SECRET_START, RESPONSE = b"confidential-push-secret", b"confidential-push-response"
 SEALED = {
     "a push URL": PATH.encode(),
     "a push header": HEADER_VALUE.encode(),
     "a push secret": base64.b64encode(SECRET_START),
     "a decoded push secret": SECRET_START,
+    "a push response": RESPONSE,
 }
 """Markers that no file may contain, even without encryption."""
 TIMEOUT_MS = 2000
@@ -57,7 +59,7 @@ class Receiver(Application):
         headers = {name.lower(): value for name, value in request.headers.items()}
         post = Post(headers, await request.read(), random.random() >= REJECTED_SHARE)
         self._posts.append(post)
-        return web.Response(status=204 if post.is_accepted else 500)
+        return web.Response(status=204) if post.is_accepted else web.Response(status=500, body=RESPONSE)
 
     def take_posts(self) -> list[Post]:
         posts, self._posts = self._posts, []
@@ -89,13 +91,18 @@ class WebhookReceiver(Receiver):
             if self.take_posts():
                 raise Violation(f"queue {queue.name}: early: a message was posted during a pause")
             await self._set_paused(queue, is_paused=False)
-        await until_none(lambda: self.client.listing(queue.name), f"the messages of {queue.name} are pushed")
+        await until_none(lambda: self._retry_remaining(queue), f"the messages of {queue.name} are pushed")
         posts = self.take_posts()
         for post in posts:
             self._check_headers(post, queue.model.target)
         queue.model.pushed([(decode(json.loads(post.body)), post.is_accepted) for post in posts], queue.now_s())
         self.client.requests["webhook"] += len(posts)
         return ""
+
+    async def _retry_remaining(self, queue: Queue) -> object:
+        if self.client.site.level >= RETRY_NOW_LEVEL:
+            await self.client.request("POST", f"{queue.path}/retry-now", {})
+        return await self.client.listing(queue.name)
 
     async def _send(self, queue: Queue) -> None:
         await queue.send([{"group": self.rng.choice("abc")} for _ in self.batch()])

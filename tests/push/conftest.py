@@ -15,7 +15,7 @@ from trimaran.api.app import HttpServer
 from trimaran.api.aws.sns.http_payloads import SnsPayloads
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.push import breaker, consumer, pusher
+from trimaran.api.push import consumer, jobs, pusher, window
 from trimaran.api.push.allow_list import AllowList
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.sender import Sender
@@ -29,13 +29,14 @@ class PushNode:
     def __init__(self, seal_key, **settings):
         make(seal_key)
         self.seal_key, self.shard = seal_key, _Shard()
+        self.response_bytes = settings.get("push_response_bytes", 0)
         self.router = _Router(self.shard)
         self.server = HttpServer(self.router, HttpSettings(seal_key=seal_key, push_allow="loopback", **settings))
         self.sns, self.sqs = Caller(self, in_json=False, service="sns"), Caller(self, in_json=True)
 
     def start_pusher(self, allow="loopback", public_url=""):
         context = GatewayContext(self.router, SealFile(self.seal_key), 10_000)
-        self.sender = Sender(AllowList.parse(allow), OwnPorts(self.router))
+        self.sender = Sender(AllowList.parse(allow), OwnPorts(self.router), None, self.response_bytes)
         self.pusher = pusher.Pusher(context, self.sender, SnsPayloads(context.signing_keys, public_url))
         self.following = asyncio.create_task(self.pusher.run())
 
@@ -83,7 +84,9 @@ class PushNode:
 async def node(tmp_path, monkeypatch, request):
     monkeypatch.setattr(pusher, "POLL_S", 0.01)
     monkeypatch.setattr(consumer, "REPORT_INTERVAL_S", 0.01)
-    monkeypatch.setattr(breaker, "PROBE_INTERVAL_S", (0.005, 0.02))
+    monkeypatch.setattr(window, "OUTAGE_GAP_S", (0.005, 0.02))
+    monkeypatch.setattr(window, "CHARGE_INTERVAL_S", (0.005, 0.02))
+    monkeypatch.setattr(jobs, "TICK_S", 0.05)
     errors, started = [], PushNode(tmp_path / "seal.key", **getattr(request, "param", {}))
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     started.shard.start()

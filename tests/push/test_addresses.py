@@ -126,3 +126,11 @@ def test_accepted_url_can_be_used_and_shown(rest):
 def test_header_that_could_change_the_request_is_rejected(headers):
     with pytest.raises(ValueError, match=r"name|header|value"):
         check_headers(headers)
+
+
+@pytest.mark.parametrize(
+    ("credentials", "shown"),
+    [("", ""), ("token@", "****@"), ("token:@", "****@"), (":a@", ":****@"), ("u:a@b:c@", "u:****@")],
+)
+def test_password_or_token_of_a_url_is_masked(credentials, shown):
+    assert Endpoint(f"https://{credentials}a.example/x@y", "").masked_url == f"https://{shown}a.example/x@y"

@@ -9,7 +9,7 @@ from standardwebhooks import Webhook
 
 from tests.push.receiver import hang, receiver
 from trimaran.api.access.sealing import make
-from trimaran.api.push import breaker, consumer
+from trimaran.api.push import jobs
 from trimaran.api.push.allow_list import Refusal
 from trimaran.api.push.capacity import Capacity
 from trimaran.api.push.stored_targets import UNREADABLE
@@ -124,8 +124,7 @@ async def test_retry_after_and_410_stop_every_pusher_and_use_no_attempt(node, ho
 
 
 @pytest.mark.parametrize("fifo", [False, True])
-async def test_retries_of_bad_messages_do_not_starve_a_good_one(node, hook, fifo, monkeypatch):
-    monkeypatch.setattr(breaker, "PROBE_INTERVAL_S", (0.01, 60))
+async def test_retries_of_bad_messages_do_not_starve_a_good_one(node, hook, fifo):
     hook.respond = lambda _, post: 200 if post.body == b"good" else 500
     await node.target(hook.url, settings={"fifo": fifo}, concurrency=50)
     await node.send(*({"body": "bad"} | ({"group": str(number)} if fifo else {}) for number in range(30)))
@@ -212,14 +211,14 @@ async def test_outdated_pusher_gets_no_message_after_a_change(node, hook):
 
 
 async def test_message_is_not_posted_if_its_lease_could_end_first(node, hook, monkeypatch):
-    monkeypatch.setattr(consumer, "START_WITHIN_S", -1)
+    monkeypatch.setattr(jobs, "START_WITHIN_S", -1)
     await node.target(hook.url, settings={"attempts_max": 1})
     await node.send("x")
     async with asyncio.timeout(30):
         while "no request was sent" not in str(await node.ok("GET", "/v1/queues/jobs/messages/1/history")):
             pass
     assert not hook.posts
-    monkeypatch.setattr(consumer, "START_WITHIN_S", 7)
+    monkeypatch.setattr(jobs, "START_WITHIN_S", 7)
     await node.drained()
 
 
@@ -231,8 +230,8 @@ async def test_stopping_pusher_finishes_or_returns_its_requests(node, hook):
         return 200
 
     hook.respond = respond
-    await node.target(hook.url, settings={"attempts_max": 1}, timeout_ms=600_000)
-    await node.send("x")
+    await node.target(hook.url, settings={"attempts_max": 1, "fifo": True}, timeout_ms=600_000)
+    await node.send({"body": "x", "group": "g"})
     await hook.wait_for(1)
     await node.restart_pusher()
     await node.until(delayed=1, dead=0)
@@ -264,3 +263,26 @@ async def test_target_of_a_lost_seal_key_is_reported_and_can_be_set_again(node, 
     again = await node.ok("PUT", "/v1/queues/jobs/push", {"url": hook.url})
     post = await hook.wait_for(1)
     assert (Webhook(again["secret"]).verify(post.body, dict(post.headers)), again["concurrency"]) == ({}, 3)
+
+
+@pytest.mark.parametrize(
+    ("given", "sent"), [("application/xml; a=b", "application/xml; a=b"), ("a/b\r\nX: y", TEXT), (7, TEXT)]
+)
+async def test_content_type_and_cloud_event_headers_are_those_of_the_message(node, hook, given, sent):
+    await node.target(hook.url)
+    attributes = {"content-type": given, "ce-specversion": "1.0", "ce-subject": '"ä" 5%\n', "ce-X y": "z"}
+    await node.send({"body": "<a/>", "attributes": attributes})
+    headers = (await hook.wait_for(1)).headers
+    assert {name.lower(): text for name, text in headers.items() if name.lower() in attributes} == {
+        "content-type": sent,
+        "ce-specversion": "1.0",
+        "ce-subject": "%22%C3%A4%22%205%25%0A",
+    }
+
+
+async def test_retry_after_of_another_status_delays_only_its_message(node, hook):
+    hook.respond = lambda _, post: web.Response(status=500, headers={"Retry-After": "600"}) if post.body else 200
+    await node.target(hook.url, concurrency=1)
+    await node.send("late", "")
+    await node.until(ready=0, leased=0, delayed=1)
+    assert 500 < node.shard.next_due_s(["jobs"]) <= 600

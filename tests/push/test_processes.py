@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import ssl
+import subprocess
 import sys
 from collections import defaultdict
 from functools import partial
@@ -118,6 +119,41 @@ async def test_frozen_pusher_is_replaced_and_the_others_are_not(tmp_path, hook):
         assert [name for name, node in cluster.nodes.items() if node.pusher() != pushers[name]] == [leader]
 
 
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.extended)])
+async def test_stopping_node_finishes_a_request_that_outlasts_its_request_timeout(tmp_path, hook, size):
+    release = asyncio.Event()
+
+    async def respond(*_):
+        await release.wait()
+        return 200
+
+    async def succeeds(method, path, body):
+        return (await cluster.call("n1", method, f"/v1/queues/jobs{path}", body))[0] in (200, 201)
+
+    async def is_empty():
+        return not any((await cluster.counts(leader.name, "jobs")).values())
+
+    hook.respond = respond
+    flags = (*ALLOW, *LONG_TIMEOUTS[:4], "--request-timeout-ms", "2000", "--push-drain-ms", "90000")
+    async with Cluster(tmp_path, size, flags) as cluster:
+        await eventually(partial(succeeds, "PUT", "", {"fifo": True}), "the queue exists")
+        await eventually(partial(succeeds, "PUT", "/push", {"url": hook.url, "timeout_ms": 1_800_000}), "it is pushed")
+        await eventually(
+            partial(succeeds, "POST", "/messages", {"body": "long", "group": "g", "dedup_id": "1"}), "sent"
+        )
+        await hook.wait_for(1)
+        leader = cluster.nodes[await cluster.leader()]
+        leader.process.terminate()
+        with pytest.raises(subprocess.TimeoutExpired):
+            await asyncio.to_thread(leader.process.wait, 5)
+        release.set()
+        assert await asyncio.to_thread(leader.process.wait, 60) == 0
+        leader.start()
+        await cluster.healthy()
+        await eventually(is_empty, "the message is acked", 30)
+    assert len(hook.posts) == 1
+
+
 async def test_own_ports_are_refused_and_different_allow_lists_are_reported(tmp_path, hook):
     async def reports(code):
         return code in str(await cluster.ok("n1", "GET", "/v1/problems"))
@@ -197,8 +233,14 @@ async def test_first_webhook_page_works_as_written(tmp_path):
             )
         try:
             await eventually(partial(has_printed, "Running on"), "the handler listens")
-            await shell(send + schedule + schedule.replace('--cron "* * * * *"', "--every 1s"))
-            await eventually(partial(has_printed, "trimaran.test", "Welcome aboard", "Digest"), "all are verified")
+            await shell(
+                "trimaran send mails 'one sloop'\n"
+                + send
+                + schedule
+                + schedule.replace('--cron "* * * * *"', "--every 1s")
+            )
+            texts = ("trimaran.test", "one sloop", "Welcome aboard", "Digest")
+            await eventually(partial(has_printed, *texts), "all are verified")
         finally:
             handler.kill()
             await handler.wait()

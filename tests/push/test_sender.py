@@ -4,13 +4,16 @@ import asyncio
 import socket
 import ssl
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from aiohttp import web
 
 from tests.api.fake_client import FakeClient
 from tests.api.test_https import Place
+from tests.processes.nodes import eventually
 from tests.push.receiver import hang, receiver
+from trimaran.api.push import sender as sender_module
 from trimaran.api.push.allow_list import AllowList, Refusal
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.own_ports import OwnPorts
@@ -19,12 +22,18 @@ from trimaran.api.push.sender import Destination, Sender
 from trimaran.cluster.network.wire import MemberReport
 
 INVALID = "the response is not valid HTTP, or its headers exceed 32 KiB"
+BROKEN = "HTTP 200 OK, but the response broke off"
+CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 
 
-async def post(url, allow="loopback", timeout_s=30, member="", times=1):
+def url_of(server):
+    return f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+async def post(url, allow="loopback", timeout_s=30, member="", times=1, **options):
     router = FakeClient()
     router.links.members, router.self_checks = [MemberReport("n2", member, True)], dict
-    sender = Sender(AllowList.parse(allow), OwnPorts(router))
+    sender = Sender(AllowList.parse(allow), OwnPorts(router), **options)
     await sender.own_ports.refresh()
     try:
         return [await sender.post(Destination(Endpoint(url, "")), {}, b"x", timeout_s) for _ in range(times)][-1]
@@ -67,9 +76,12 @@ async def test_url_is_sent_unchanged_with_its_credentials_as_a_header(hook):
     ("head", "repeated", "reason"),
     [
         (b"HTTP/1.1 200 secret\r\n\r\n", b"x" * 65536, "HTTP 200 OK"),
-        (b"HTTP/1.1 500 secret\r\nTransfer-Encoding: chunked\r\n\r\n", b"1\r\nx\r\n", "HTTP 500 Internal Server Error"),
+        (b"HTTP/1.1 500 secret\r\n" + CHUNKED, b"1\r\nx\r\n" * 99, "HTTP 500 Internal Server Error"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", None, "HTTP 200 OK"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx", b"", "HTTP 200 OK"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx", b"", BROKEN),
+        (b"HTTP/1.1 200 OK\r\n" + CHUNKED + b"1\r\nx\r\n", b"", BROKEN),
+        (b"HTTP/1.1 200 OK\r\n" + CHUNKED + b"1\r\nx\r\nsecret\r\n", None, BROKEN),
+        (b"HTTP/1.1 200 OK\r\n" + CHUNKED + b"1;", b"x" * 9999, BROKEN),
         (b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 1\r\n\r\nx", b"", "HTTP 200 OK"),
         (b"HTTP/1.1 200 OK\r\n", b"X: secret\r\n", INVALID),
         (b"", b"HTTP/1.1 102 Processing\r\n\r\n" * 100, INVALID),
@@ -82,6 +94,9 @@ async def test_url_is_sent_unchanged_with_its_credentials_as_a_header(hook):
         "chunks",
         "stalled",
         "truncated",
+        "no last chunk",
+        "bad chunk",
+        "extension",
         "not gzip",
         "headers",
         "interim",
@@ -106,7 +121,9 @@ async def test_endless_or_broken_response_ends_without_being_quoted(head, repeat
         closed.set()
 
     async with asyncio.timeout(20), await asyncio.start_server(respond, "127.0.0.1", 0) as server:
-        assert (await post(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout_s=600)).reason == reason
+        is_streaming = reason in ("HTTP 200 OK", "HTTP 500 Internal Server Error") and repeated != b""
+        result = await post(url_of(server), timeout_s=2 if is_streaming else 600)
+        assert (result.reason, result.kind is Kind.DELIVERED) == (reason, reason.endswith(("OK", "No Content")))
         await closed.wait()
 
 
@@ -129,3 +146,70 @@ async def test_network_failures_are_named(hook, tmp_path):
         ).reason == "cannot connect: Connection refused"
     hook.respond = hang
     assert (await post(hook.url, timeout_s=2)).reason == "no response within 2 s"
+
+
+@pytest.mark.parametrize("size", [0, 1, 3 * 2**20])
+async def test_request_lasts_until_its_response_has_ended(hook, size):
+    ended = []
+
+    async def respond(request, _):
+        await (response := web.StreamResponse()).prepare(request)
+        for _ in range(3):
+            await asyncio.sleep(0.15)
+            await response.write(b"x" * size)
+        ended.append(request.transport.get_extra_info("peername"))
+        return response
+
+    hook.respond = respond
+    assert (await post(hook.url, times=2)).kind is Kind.DELIVERED
+    assert ended == ended[:1] * 2, "both handlers finish, on one connection"
+
+
+@pytest.mark.parametrize(
+    ("closes", "requests", "kind"), [({2}, 3, Kind.DELIVERED), ({2, 3}, 3, Kind.FAILED), ({1, 2}, 2, Kind.FAILED)]
+)
+async def test_request_is_repeated_once_if_a_reused_connection_closes(hook, closes, requests, kind, monkeypatch):
+    def respond(request, _):
+        if len(hook.posts) in closes:
+            request.transport.abort()
+        return 204
+
+    monkeypatch.setattr(sender_module, "STALE_S", 30)
+    hook.respond = respond
+    assert ((await post(hook.url, times=2)).kind, len(hook.posts)) == (kind, requests)
+
+
+async def test_connections_have_tcp_keepalive(hook):
+    async def respond(request, _):
+        port = request.transport.get_extra_info("peername")[1]
+        table = await asyncio.to_thread(Path("/proc/net/tcp").read_text)
+        (row,) = [each for each in map(str.split, table.splitlines()) if each[1:4:2] == [f"0100007F:{port:04X}", "01"]]
+        timer, _, ticks = row[5].partition(":")
+        return 204 if timer == "02" and int(ticks, 16) <= 3000 else 500
+
+    hook.respond = respond
+    await eventually(lambda: is_delivered(hook.url), "the keepalive timer runs", 30)
+
+
+async def is_delivered(url):
+    return (await post(url)).kind is Kind.DELIVERED
+
+
+@pytest.mark.parametrize(
+    ("status", "size", "body", "excerpt"),
+    [
+        (422, 0, b"secret", ""),
+        (200, 9, b"secret", ""),
+        (422, 3, "aää".encode(), "aä"),
+        (500, 2, b"\xff\0" * 99_999, "\ufffd\0"),
+    ],
+    ids=["off", "success", "cut", "binary"],
+)
+async def test_result_has_the_start_of_a_failed_response_if_allowed(hook, status, size, body, excerpt):
+    hook.respond = lambda *_: web.Response(status=status, body=body)
+    assert (await post(hook.url, excerpt_bytes=size)).excerpt == excerpt
+
+
+async def test_one_non_ascii_character_leaves_the_rest_of_a_url_unchanged(hook):
+    await post(f"{hook.url}/ä/%7e?sig=a%2Fb&name=ö")
+    assert hook.posts[0].target == "/%C3%A4/%7e?sig=a%2Fb&name=%C3%B6"

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import aiohttp
 import boto3
@@ -12,6 +13,7 @@ from tests.aws.callers import RefusedError
 from trimaran import AsyncClient
 from trimaran.api.access.sealing import make
 from trimaran.api.aws.sns import confirmations
+from trimaran.api.aws.sns.delivery_policies import effective_policy
 
 TOPIC, DEAD = "arn:aws:sns:us-east-1:000000000000:news", "arn:aws:sqs:us-east-1:000000000000:dead"
 ONE_ATTEMPT = {
@@ -118,7 +120,7 @@ async def test_redrive_policy_takes_notifications_but_no_confirmation(node, hook
     await node.sns("Publish", TopicArn=TOPIC, Message="x")
     await node.drained(queue)
     (dead,) = (await node.sqs("ReceiveMessage", QueueUrl="dead", MaxNumberOfMessages=10))["Messages"]
-    assert json.loads(dead["Body"]) == hook.posts[1].json
+    assert dead["Body"] == re.sub("&Token=[0-9a-f]+", "", hook.posts[1].body.decode())
     assert arn in dead["Body"]
 
 
@@ -237,3 +239,98 @@ async def test_message_in_the_queue_of_a_pending_subscription_waits_for_the_conf
     await visit(asked.json["SubscribeURL"])
     await node.shard.advance_time(60, [])
     assert (await hook.wait_for(2)).body == b"direct"
+
+
+async def test_requests_have_the_user_agent_of_sns_and_only_notifications_the_content_type(node, hook):
+    await subscribe(node, hook.url, DeliveryPolicy='{"requestPolicy": {"headerContentType": "application/xml"}}')
+    await visit((await hook.wait_for(1)).json["SubscribeURL"])
+    await node.sns("Publish", TopicArn=TOPIC, Message="x")
+    await hook.wait_for(2)
+    assert [each.headers["Content-Type"] for each in hook.posts] == ["text/plain; charset=UTF-8", "application/xml"]
+    assert {each.headers["User-Agent"] for each in hook.posts} == {"Amazon Simple Notification Service Agent"}
+
+
+@pytest.mark.parametrize("raw", ["true", "false"])
+@pytest.mark.parametrize(
+    ("entries", "posted", "queued"),
+    [
+        ({"sqs": "internal", "http": "public", "https": "other"}, "public", "internal"),
+        ({"sqs": "internal", "https": "other"}, "default", "internal"),
+        ({"http": ""}, "", "default"),
+        ({"http": 7}, "default", "default"),
+    ],
+)
+async def test_structured_message_gives_each_protocol_its_entry(node, hook, raw, entries, posted, queued):
+    await confirmed(node, hook, RawMessageDelivery=raw)
+    await node.sns(
+        "Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=DEAD, Attributes={"RawMessageDelivery": "true"}
+    )
+    await node.sns(
+        "Publish", TopicArn=TOPIC, Message=json.dumps(entries | {"default": "default"}), MessageStructure="json"
+    )
+    post = await hook.wait_for(1)
+    assert (post.body.decode() if raw == "true" else post.json["Message"]) == posted
+    assert b"internal" not in post.body
+    assert (await node.sqs("ReceiveMessage", QueueUrl="dead"))["Messages"][0]["Body"] == queued
+
+
+@pytest.mark.parametrize("authenticated", [False, True])
+async def test_endpoint_unsubscribes_by_its_url_unless_the_confirmation_forbade_that(node, hook, authenticated):
+    other, _ = await subscribe(node, f"{hook.url}/other")
+    await hook.wait_for(1)
+    arn, _ = await subscribe(node, hook.url)
+    url = (await hook.wait_for(2)).json["SubscribeURL"]
+    assert await visit(url + "&AuthenticateOnUnsubscribe=true" * authenticated) == 200
+    await node.sns("Publish", TopicArn=TOPIC, Message="x")
+    url = (await hook.wait_for(3)).json["UnsubscribeURL"]
+    key = await node.ok("POST", "/v1/keys", {"roles": ["admin"]})
+    forged = [url.replace(arn, other), url.replace("Token=", "Token=ä"), re.sub("Token=[0-9a-f]*", "Token=", url)]
+    assert [await visit(each) for each in (*forged, url)] == [403] * 3 + [403 if authenticated else 200]
+    headers = {"Authorization": basic(key["id"], key["secret"])}
+    assert len((await node.ok("GET", "/v1/push-targets", **headers))["push_targets"]) == 1 + authenticated
+    assert ("SNS Unsubscribe" in str(await node.ok("GET", "/v1/audit", **headers))) or authenticated
+
+
+@pytest.mark.parametrize(
+    ("policy", "delays_s"),
+    [
+        ({"backoffFunction": "LINEAR"}, [1, 16, 30, 45, 60]),
+        ({"backoffFunction": "arithmetic"}, [1, 7, 19, 36, 60]),
+        ({"backoffFunction": "geometric"}, [1, 3, 8, 22, 60]),
+        ({"backoffFunction": "Exponential"}, [1, 2, 4, 8, 16]),
+        ({"numNoDelayRetries": 1, "numMinDelayRetries": 2, "numMaxDelayRetries": 1}, [0, 1, 1, 1, 60]),
+        ({"numMaxDelayRetries": 100}, [60] * 5),
+        ({"numRetries": 0}, []),
+    ],
+)
+def test_retry_policy_has_the_phases_and_functions_of_sns(policy, delays_s):
+    policy = {"numRetries": 5, "minDelayTarget": 1, "maxDelayTarget": 60} | policy
+    assert effective_policy(json.dumps({"healthyRetryPolicy": policy})).healthy_retry_policy.delays_s == delays_s
+
+
+async def test_retries_follow_the_policy_of_the_topic_and_an_invalid_one_is_rejected(node, hook):
+    async def set_policy(**retries):
+        text = json.dumps({"http": {"defaultHealthyRetryPolicy": retries}})
+        await node.sns("SetTopicAttributes", TopicArn=TOPIC, AttributeName="DeliveryPolicy", AttributeValue=text)
+
+    _, queue = await confirmed(node, hook)
+    await set_policy(numRetries=3, minDelayTarget=100, maxDelayTarget=900, backoffFunction="LINEAR")
+    for invalid in ({"minDelayTarget": 30}, {"backoffFunction": "cubic"}):
+        with pytest.raises(RefusedError, match=r"DeliveryPolicy: .* must be"):
+            await set_policy(**invalid)
+    hook.respond = lambda *_: 500
+    await node.sns("Publish", TopicArn=TOPIC, Message="x")
+    for count, delay_s in enumerate((100, 500, 900), 1):
+        await hook.wait_for(count)
+        await node.until(queue, delayed=1)
+        assert delay_s - 60 < node.shard.next_due_s([queue]) <= delay_s
+        await node.shard.advance_time(delay_s, [])
+    await node.drained(queue, dead=1)
+
+
+async def test_invalid_policy_that_a_release_stored_is_not_shown_as_effective(node):
+    policy = '{"http": {"defaultHealthyRetryPolicy": {"numRetries": 50, "minDelayTarget": 30}}}'
+    await node.ok("PUT", "/v1/topics/news", {"labels": {"DeliveryPolicy": policy}})
+    found = (await node.sns("GetTopicAttributes", TopicArn=TOPIC))["Attributes"]
+    effective = json.loads(found["EffectiveDeliveryPolicy"])["http"]["defaultHealthyRetryPolicy"]
+    assert (found["DeliveryPolicy"], effective["numRetries"]) == (policy, 3)

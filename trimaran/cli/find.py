@@ -16,7 +16,9 @@ MATCHES_MAX = 100
 
 
 def find(
-    text: Annotated[str, Parameter(help="A message's id or key, QUEUE/ID, a consumer, or part of a queue's name.")],
+    text: Annotated[
+        str, Parameter(help="A message's id, key or webhook id, QUEUE/ID, a consumer, or part of a queue's name.")
+    ],
     /,
     *,
     queue: Annotated[str | None, Parameter(help="Search bodies, keys and attributes in this queue instead.")] = None,

@@ -34,8 +34,8 @@ SHARDS_MAX = 8
 """Maximum for --shards. Each shard is three more processes, and leaves the nodes a port for a move."""
 READY_S = 60.0
 """Timeout for the nodes to become ready."""
-STOP_S = 15.0
-"""Time that a node gets to stop before it is killed. It is longer than the request timeout."""
+STOP_S = 30.0
+"""Time that a node gets to stop before it is killed. It is longer than the drain of push requests."""
 PROGRESS_S = 2.0
 POLL_S = 0.1
 RESTART_S = 2.0

@@ -230,6 +230,12 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
     for event in response["events"]:
         more = (f"{name} {printable(event[name])}" for name in ("consumer", "queue", "reason") if name in event)
         print_line(f"{event['timestamp']}  {', '.join([event['event'].replace('_', ' '), *more])}")
+    if "webhook_id" in response:
+        print_line(f"webhook id: {response['webhook_id']}")
+    if failed := response.get("failed_response"):
+        print_line(
+            f"last failed response, HTTP {failed['status']} at {failed['timestamp']}: {printable(failed['body'])}"
+        )
     if not response["here"]:
         print_line("it is no longer in the queue")
     return Exit.DONE

@@ -8,7 +8,7 @@ from typing import Annotated, Any, cast
 from cyclopts import App, Parameter
 
 from trimaran.api.input.queue_settings import NotAnIntegerError, parse_queue_setting
-from trimaran.api.responses import PurgedOut, QueueOut, QueuePutOut
+from trimaran.api.responses import PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -191,6 +191,19 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
     response = Client(url).request("POST", path_of("queue", queue, "resume"), {}, returns=QueuePutOut)
     state = "is resumed" if response["changed"] else "was not paused"
     print_json(response) if json else print_line(f"queue {printable(queue)} {state}")
+    return Exit.DONE
+
+
+@queues.command
+def retry_now(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """End the delay of all messages that wait for a retry, as after a repair. Delayed sends keep their time.
+
+    ```
+    trimaran queues retry-now orders
+    ```
+    """
+    response = Client(url).request("POST", path_of("queue", queue, "retry-now"), {}, returns=RetriedNowOut)
+    print_json(response) if json else print_line(f"messages of {printable(queue)} retried: {response['retried']:,}")
     return Exit.DONE
 
 

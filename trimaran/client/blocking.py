@@ -262,6 +262,10 @@ class Queue(Aliased, Generic[T]):
         """Resume deliveries after `pause`."""
         LOOP.run(self.core.resume())
 
+    def retry_now(self) -> int:
+        """End the delay of all messages that wait for a retry, and return how many there were."""
+        return LOOP.run(self.core.retry_now())
+
     def purge(self) -> int:
         """Delete all messages, and return how many there were."""
         return LOOP.run(self.core.purge())

@@ -311,6 +311,10 @@ class AsyncQueue(BaseQueue[T], Aliased):
         """Resume deliveries after `pause`."""
         await self.post("resume")
 
+    async def retry_now(self) -> int:
+        """End the delay of all messages that wait for a retry, and return how many there were."""
+        return int((await self.post("retry-now")).document["retried"])
+
     async def purge(self) -> int:
         """Delete all messages, and return how many there were."""
         return int((await self.post("purge")).document["purged"])

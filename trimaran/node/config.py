@@ -24,8 +24,9 @@ from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
 from trimaran.api.push.allow_list import AllowList
+from trimaran.api.push.proxy import Proxy, read_proxy
 from trimaran.cluster.raft.membership import MEMBERS_MAX
-from trimaran.storage.limits import OPERATION_BYTES_MAX
+from trimaran.storage.limits import OPERATION_BYTES_MAX, PUSH_TIMEOUT_MS_MAX
 
 ELECTION_HEARTBEATS_MIN = 4
 """Minimum election timeout, in heartbeats. With fewer, two lost packets could depose a healthy leader."""
@@ -195,6 +196,24 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "10.2.0.0/16. Set the same on every node. Default: push is off."
         ),
     ] = ""
+    push_proxy: Annotated[
+        str, _setting("Send all push requests through this proxy: http(s)://HOST:PORT. Set the same on every node.")
+    ] = ""
+    push_proxy_credentials: Annotated[Path | None, _setting("File with USER:PASSWORD for --push-proxy.")] = None
+    push_response_bytes: Annotated[
+        int,
+        _setting(
+            "How much of a failed push response's body managers can see. That reveals responses from the addresses "
+            "in --push-allow. Set the same on every node.",
+            ge=0,
+            le=4 * KIB,
+        ),
+    ] = 0
+    push_drain_ms: Annotated[
+        int,
+        # Longer than a push target's default timeout, and shorter than the 30 seconds that service managers wait.
+        _setting("How long a stopping node waits for its push requests in flight.", ge=0, le=PUSH_TIMEOUT_MS_MAX),
+    ] = 25_000
 
     insecure_listen: Annotated[
         bool,
@@ -307,6 +326,14 @@ def flag(name: str) -> str:
     return "--" + name.replace("_", "-")
 
 
+def push_proxy(config: Config) -> Proxy | None:
+    """Return the proxy for push requests, with its credentials. Raises `ConfigError`."""
+    try:
+        return read_proxy(config.push_proxy, config.push_proxy_credentials)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+
+
 def check(config: Config) -> None:
     """Validate the constraints that involve several fields or a format. Raises `ConfigError`."""
     if not NODE_NAME.fullmatch(config.node):
@@ -322,6 +349,7 @@ def check(config: Config) -> None:
             raise ConfigError(f"{name} {url!r} is not a URL: expected http(s)://HOST[:PORT][/PATH]")
     if config.otlp_url:
         _check_exporter()
+    push_proxy(config)
     for names in (TLS_FILES, HTTPS_FILES):
         _check_files(config, names)
     if config.https_cert is None and not (http.is_loopback or config.plain_http or config.insecure_listen):

@@ -35,7 +35,7 @@ from trimaran.cluster.runtime.process import (
 from trimaran.cluster.shards.controller import Controller
 from trimaran.cluster.shards.upkeep import Upkeep
 from trimaran.node import without_seal_key
-from trimaran.node.config import Config
+from trimaran.node.config import Config, push_proxy
 from trimaran.node.notify import report_state
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
@@ -88,6 +88,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
             sqs_without_pauses=config.sqs_without_pauses,
             flow_file=config.data / FLOW_FILE,
             push_allow=config.push_allow,
+            push_proxy=push_proxy(config),
+            push_response_bytes=config.push_response_bytes,
             sns_certificate_url_for_dotnet=config.sns_certificate_url_for_dotnet,
         ),
         certificate,

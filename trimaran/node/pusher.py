@@ -29,7 +29,7 @@ from trimaran.cluster.runtime.process import (
     forever,
     raise_descriptor_limit,
 )
-from trimaran.node.config import Config
+from trimaran.node.config import Config, push_proxy
 from trimaran.node.serve import GatewayConfig, seal_key, tls_files
 
 DESCRIPTORS = 16_384
@@ -46,22 +46,23 @@ async def run(config: Config, process: GatewayConfig) -> None:
     """Deliver until SIGTERM."""
     loop = asyncio.get_running_loop()
     stopped = asyncio.Event()
-    timeout_ms = config.request_timeout_ms
     exit_on_unhandled_error(loop)
     loop.add_signal_handler(signal.SIGTERM, stopped.set)
     files = tls_files(config, process.unsealed)
     router = ShardRouter(config.node, f"unix:{process.socket}", None if files is None else Tls(files, config.node))
     await router.start()
     seal_file = SealFile(None if process.unsealed else seal_key(config))
-    context = GatewayContext(router, seal_file, timeout_ms)
-    sender = Sender(AllowList.parse(config.push_allow), OwnPorts(router))
+    context = GatewayContext(router, seal_file, config.request_timeout_ms)
+    sender = Sender(
+        AllowList.parse(config.push_allow), OwnPorts(router), push_proxy(config), config.push_response_bytes
+    )
     pusher = Pusher(context, sender, SnsPayloads(context.signing_keys, config.public_url))
     tasks = [forever(pusher.run()), forever(kill_when_frozen(FROZEN_S))]
     _log.info("pusher started", push_allow=config.push_allow, descriptors=raise_descriptor_limit(DESCRIPTORS))
     await stopped.wait()
     for task in tasks:
         task.cancel()
-    await pusher.close(grace_s=timeout_ms / 2000)
+    await pusher.close(grace_s=config.push_drain_ms / 1000)
     await sender.close()
     await router.close()
     _log.info("pusher stopped")

@@ -31,7 +31,7 @@ from trimaran.storage.base.key_file import StorageKeyError, record_location
 from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_MARGIN_S = 2.0
-"""Time that a process may take to stop in addition to the request timeout, for shutdown work."""
+"""Time that a process may take to stop in addition to finishing its requests, for shutdown work."""
 TLS_FOLDER = "tls"
 """Holds the certificates that a node derives from its seal key."""
 _WILDCARDS = frozenset((ALL_INTERFACES, "0.0.0.0", "::"))
@@ -138,7 +138,8 @@ def serve(config: Config) -> int:
 
 
 async def _supervise(config: Config, shard: ReplicaConfig, gateway: GatewayConfig) -> int:
-    stop_s = config.request_timeout_ms / 1000 + STOP_MARGIN_S
+    # The replicas wait for the pusher too, because it needs them to settle its requests.
+    stop_s = max(config.request_timeout_ms, config.push_drain_ms if config.push_allow else 0) / 1000 + STOP_MARGIN_S
     address = os.environ.pop("NOTIFY_SOCKET", "")
     pusher = Child("pusher", worker("trimaran.node.pusher", msgspec.json.encode(gateway).decode()))
     run = partial(

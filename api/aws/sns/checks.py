@@ -240,6 +240,8 @@ class TopicMessage(NamedTuple):
     attributes: dict[str, Attribute]
     group: str | None
     dedup_id: str | None
+    variants: dict[str, str]
+    """The texts for URLs, by "http", "https" or "default"; empty if they get `text`."""
 
 
 def check_publish(request: shapes.Publish) -> tuple[str, TopicMessage]:
@@ -290,15 +292,16 @@ def _topic_message(topic: str, request: shapes.Publishable) -> TopicMessage:
     if request.subject is not None and (not _SUBJECT.fullmatch(request.subject) or len(request.subject) > SUBJECT_MAX):
         raise invalid("Subject")
     attributes = {name: _attribute(name, value) for name, value in (request.message_attributes or {}).items()}
-    text = _text(request)
+    text, variants = _texts(request)
     _check_fifo_ids(topic, request)
-    return TopicMessage(text, request.subject, attributes, request.message_group_id, request.message_deduplication_id)
+    group = request.message_group_id
+    return TopicMessage(text, request.subject, attributes, group, request.message_deduplication_id, variants)
 
 
-def _text(request: shapes.Publishable) -> str:
-    """Return the text for SQS subscribers: the whole message, or their variant of a structured message."""
+def _texts(request: shapes.Publishable) -> tuple[str, dict[str, str]]:
+    """Return the text for SQS subscribers, and the other entries of a structured message that URLs need."""
     if request.message_structure is None:
-        return request.message
+        return request.message, {}
     if request.message_structure != "json":
         raise invalid("MessageStructure")
     variants = json_object(request.message)
@@ -306,8 +309,9 @@ def _text(request: shapes.Publishable) -> str:
         raise invalid("Message Structure - JSON message body failed to parse")
     if not isinstance(variants.get("default"), str):
         raise invalid("Message Structure - No default entry in JSON message body")
-    sqs_variant = variants.get("sqs")
-    return sqs_variant if isinstance(sqs_variant, str) else str(variants["default"])
+    texts = {name: text for name, text in variants.items() if isinstance(text, str)}
+    needed = ("http", "https", "default") if "sqs" in texts else ("http", "https")
+    return texts.get("sqs", texts["default"]), {name: texts[name] for name in needed if name in texts}
 
 
 def _check_fifo_ids(topic: str, request: shapes.Publishable) -> None:

@@ -11,6 +11,7 @@ import hmac
 import re
 import time
 import uuid
+from collections.abc import Awaitable, Callable
 
 import msgspec
 
@@ -62,8 +63,13 @@ def token_for(endpoint: Endpoint, subscription: str, expires_ms: int) -> str:
     return claim + hmac.digest(endpoint.secret.encode(), claim.encode(), "sha256").hex()
 
 
-async def confirm(context: GatewayContext, request: shapes.ConfirmSubscription) -> shapes.SubscriptionArn:
-    """Confirm a subscription. The token is the only credential for this. Raises `AwsError` and `ClusterError`."""
+async def confirm(
+    context: GatewayContext, request: shapes.ConfirmSubscription, require_key: Callable[[str], Awaitable[object]]
+) -> shapes.SubscriptionArn:
+    """Confirm a subscription. The token is the only credential for this. Raises `AwsError` and `ClusterError`.
+
+    `require_key` makes unsubscribing the subscription of a queue need an access key.
+    """
     topic = topic_of_arn(request.topic_arn)
     parts = _TOKEN.fullmatch(request.token)
     if parts is None:
@@ -78,6 +84,9 @@ async def confirm(context: GatewayContext, request: shapes.ConfirmSubscription) 
             raise invalid("Token")
         if endpoint.sns is None or not hmac.compare_digest(request.token, token_for(endpoint, name, expires_ms)):
             raise invalid("Token")
+        if endpoint.sns.may_unsubscribe and (request.authenticate_on_unsubscribe or "").lower() == "true":
+            await require_key(queue)
+            continue
         if not found.target.is_pending:
             return shapes.SubscriptionArn(subscription_arn=f"{endpoint.sns.topic_arn}:{name}")
         if expires_ms < 1000 * time.time():

@@ -1,9 +1,10 @@
-"""The `DeliveryPolicy` of HTTP subscriptions, which is mapped to the attempts, backoff and rate of their queues."""
+"""The `DeliveryPolicy` of HTTP subscriptions, which is mapped to their retry delays, attempts and rate."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
@@ -12,6 +13,13 @@ from trimaran.storage.settings import RATE_LIMITS, SECOND_MS, Backoff, Rate
 POLICY_CHARACTERS_MAX = 4096
 _Delay = Annotated[int, msgspec.Meta(ge=1, le=3600)]
 _Retries = Annotated[int, msgspec.Meta(ge=0, le=100)]
+_CURVES: dict[str, Callable[[int, int, int, int], float]] = {
+    "arithmetic": lambda low, high, step, steps: low + (high - low) * step * (step + 1) / (steps * (steps + 1)),
+    "exponential": lambda low, high, step, _: min(low << step, high),
+    "geometric": lambda low, high, step, steps: low * (high / low) ** (step / steps),
+    "linear": lambda low, high, step, steps: low + (high - low) * step / steps,
+}
+"""The delay at a step of the backoff phase, which rises from the minimum to the maximum. AWS publishes no formulas."""
 
 
 class _Document(msgspec.Struct, frozen=True, rename="camel"):
@@ -25,11 +33,25 @@ class _RetryPolicy(_Document, frozen=True):
     num_max_delay_retries: _Retries | None = 0
     num_no_delay_retries: _Retries | None = 0
     num_min_delay_retries: _Retries | None = 0
-    backoff_function: Literal["arithmetic", "exponential", "geometric", "linear"] | None = "linear"
+    backoff_function: str | None = "linear"
+    """In any case, because the AWS CDK writes it in capitals."""
 
     def __post_init__(self) -> None:
         if self.min_delay_target > self.max_delay_target:
             raise ValueError("maxDelayTarget must be at least minDelayTarget")
+        if (self.backoff_function or "linear").lower() not in _CURVES:
+            raise ValueError(f"backoffFunction must be one of {', '.join(_CURVES)}")
+
+    @property
+    def delays_s(self) -> list[int]:
+        """The delay before each retry. If the phases have more retries than `numRetries`, the last are left out."""
+        first = [0] * (self.num_no_delay_retries or 0) + [self.min_delay_target] * (self.num_min_delay_retries or 0)
+        last = [self.max_delay_target] * (self.num_max_delay_retries or 0)
+        count = self.num_retries - len(first) - len(last)
+        curve = _CURVES[(self.backoff_function or "linear").lower()]
+        low = self.min_delay_target
+        rising = [round(curve(low, self.max_delay_target, step, max(1, count - 1))) for step in range(count)]
+        return (first + rising + last)[: self.num_retries]
 
 
 class _ThrottlePolicy(_Document, frozen=True):
@@ -70,7 +92,7 @@ class EffectivePolicy(_Document, frozen=True):
 
     @property
     def backoff(self) -> Backoff:
-        """A delay that doubles from the minimum to the maximum, whatever the phases and the backoff function."""
+        """The queue's backoff, for its other consumers and for pushers of release 0.3.0. It only doubles."""
         retries = self.healthy_retry_policy
         return Backoff("exponential", retries.min_delay_target * SECOND_MS, retries.max_delay_target * SECOND_MS)
 
@@ -79,6 +101,18 @@ class EffectivePolicy(_Document, frozen=True):
         """The queue's rate limit."""
         per_second = self.throttle_policy and self.throttle_policy.max_receives_per_second
         return Rate(per_second) if per_second else None
+
+
+def check_topic_policy(text: str) -> None:
+    """Raise `ValueError` unless a topic's policy would have its effect."""
+    _defaults(text)
+
+
+def _defaults(topic_text: str) -> _Defaults:
+    try:
+        return msgspec.json.decode(topic_text or "{}", type=_TopicPolicy).http
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
 
 
 def effective_policy(own_text: str, topic_text: str = "") -> EffectivePolicy:
@@ -90,8 +124,8 @@ def effective_policy(own_text: str, topic_text: str = "") -> EffectivePolicy:
         raise ValueError(f"it must have at most {POLICY_CHARACTERS_MAX} ASCII characters")
     own = msgspec.json.decode(own_text or "{}", type=_SubscriptionPolicy)
     defaults = _Defaults()
-    with suppress(ValueError, RecursionError):
-        defaults = msgspec.json.decode(topic_text or "{}", type=_TopicPolicy).http
+    with suppress(ValueError):
+        defaults = _defaults(topic_text)
     if defaults.disable_subscription_overrides:
         own = _SubscriptionPolicy()
     return EffectivePolicy(

@@ -36,6 +36,8 @@ from trimaran.storage.subscription_queues import topic_and_subscription
 
 CONCURRENCY = 50
 POLICY = "DeliveryPolicy"
+AUTHENTICATED = "AuthenticateOnUnsubscribe"
+"""For `change`, an attribute that makes unsubscribing need an access key from then on."""
 
 
 async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes: dict[str, str]) -> PushTarget:
@@ -46,9 +48,8 @@ async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes
         raise invalid(f"Endpoint Reason: {refusal.value}. {ALLOW_REMEDY}")
     target = await _find_target(call, queue)
     if target is None or open_endpoint(call.context.seal_file, target) is None:
-        target = await change(
-            call, queue, attributes, Endpoint(url, new_secret(), sns=SnsDetails(topic_arn, call.base()))
-        )
+        details = SnsDetails(topic_arn, call.base(), may_unsubscribe=target is None)
+        target = await change(call, queue, attributes, Endpoint(url, new_secret(), sns=details))
     else:
         check_unchanged(
             attributes_of(await find_subscription(call, topic, name)) | await describe(call, queue), attributes
@@ -79,8 +80,14 @@ async def _operation(call: Call, queue: str, attributes: dict[str, str], new: En
     endpoint = (open_endpoint(seal_file, target) if target else None) or new
     if endpoint is None or endpoint.sns is None:
         raise invalid(f"SubscriptionArn Reason: {UNREADABLE}. Subscribe again.") if target else no_subscription()
-    details = replace(endpoint.sns, delivery_policy=attributes.get(POLICY, endpoint.sns.delivery_policy))
-    policy = effective_policy(details.delivery_policy, (await find_topic(call, topic)).labels.get(POLICY, ""))
+    own_policy = attributes.get(POLICY, endpoint.sns.delivery_policy)
+    policy = effective_policy(own_policy, (await find_topic(call, topic)).labels.get(POLICY, ""))
+    details = replace(
+        endpoint.sns,
+        delivery_policy=own_policy,
+        retry_delays_s=policy.healthy_retry_policy.delays_s,
+        may_unsubscribe=endpoint.sns.may_unsubscribe and AUTHENTICATED not in attributes,
+    )
     headers = {"Content-Type": policy.request_policy.header_content_type}
     try:
         sealed = seal_endpoint(seal_file, queue, replace(endpoint, headers=headers, sns=details))

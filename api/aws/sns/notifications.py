@@ -67,12 +67,15 @@ def _complete(notification: Notification, subscription: str, signing: Signing) -
     return StoredMessage(memoryview(body + message.properties), len(body))
 
 
-def encode_notification(document: dict[str, Any], version: int, subscription: str, signing: Signing) -> bytes:
+def encode_notification(
+    document: dict[str, Any], version: int, subscription: str, signing: Signing, token: str = ""
+) -> bytes:
     """Add the signature and the URLs to a stored notification, and encode it."""
     attributes = document.pop("MessageAttributes", None)
     document |= signing.fields(document, version)
     subscription_arn = f"{document['TopicArn']}:{subscription}"
-    document["UnsubscribeURL"] = f"{signing.base}/?Action=Unsubscribe&SubscriptionArn={subscription_arn}"
+    credential = token and f"&Token={token}"
+    document["UnsubscribeURL"] = f"{signing.base}/?Action=Unsubscribe{credential}&SubscriptionArn={subscription_arn}"
     if attributes is not None:
         document["MessageAttributes"] = attributes
     return msgspec.json.encode(document)

@@ -167,8 +167,13 @@ def _operation(
     plain = all(run.options == _PLAIN for run in runs)
     system = {} if trace is None else {TRACE: trace}
     raw = [_encode_raw(message, system) for message in messages.values()]
-    properties = encode_properties(Properties(system=system, signature_version=version))
-    enveloped = [(_encode_notification(arn, *each), properties) for each in messages.items()]
+    enveloped = [
+        (
+            _encode_notification(arn, message_id, message),
+            encode_properties(Properties(system=system, signature_version=version, variants=message.variants)),
+        )
+        for message_id, message in messages.items()
+    ]
     block = encode_block(raw + enveloped)
     return PublishAll(topic, len(messages), runs=[] if plain else runs, enveloped=True), block
 
@@ -176,7 +181,7 @@ def _operation(
 def _encode_raw(message: TopicMessage, system: dict[str, str]) -> tuple[bytes, bytes]:
     """Encode the raw form of a message."""
     values, types = to_native(message.attributes)
-    return message.text.encode(), encode_properties(Properties(False, values, types, system))
+    return message.text.encode(), encode_properties(Properties(False, values, types, system, variants=message.variants))
 
 
 def _encode_notification(arn: str, message_id: str, message: TopicMessage) -> bytes:

@@ -10,7 +10,7 @@ from functools import partial
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Location, subscription_name
-from trimaran.api.aws.sns import http_subscriptions, shapes
+from trimaran.api.aws.sns import http_subscriptions, shapes, unsubscribe_urls
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
 from trimaran.api.aws.sns.checks import (
     check_subscription,
@@ -85,6 +85,8 @@ async def _check_count(call: Call, topic: str, name: str) -> None:
 async def unsubscribe(call: Call, request: shapes.Unsubscribe) -> None:
     """Delete a subscription. Succeeds if it does not exist."""
     topic, name = subscription_of_arn(request.subscription_arn)
+    if call.url_token and await unsubscribe_urls.is_valid(call.context, topic, name, call.url_token):
+        call = call.with_all_rights()
     try:
         await do(call, DeleteSubscription(topic, name))
     except AwsError as error:
@@ -94,7 +96,10 @@ async def unsubscribe(call: Call, request: shapes.Unsubscribe) -> None:
 
 async def confirm_subscription(call: Call, request: shapes.ConfirmSubscription) -> shapes.SubscriptionArn:
     """Confirm the subscription of an HTTP endpoint."""
-    return await confirm(call.context, request)
+    attributes = {http_subscriptions.AUTHENTICATED: "true"}
+    return await confirm(
+        call.context, request, lambda queue: http_subscriptions.change(call.with_all_rights(), queue, attributes)
+    )
 
 
 # --- attributes -------------------------------------------------------------------------------------------------------

@@ -32,7 +32,9 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
+from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
+from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import messages_in
 from trimaran.storage.levels import PUSH_LEVEL
@@ -81,6 +83,8 @@ class HistoryOut(msgspec.Struct):
     events: list[EventOut]
     forgotten: Annotated[Count, describe("The number of older events of this message's batch that were discarded.")]
     fate: FinalStateOut | UnsetType = UNSET
+    webhook_id: Annotated[str, describe("Its id in push requests, if push is on.")] | UnsetType = UNSET
+    failed_response: FailedResponseOut | UnsetType = UNSET
 
 
 class CompletionOut(msgspec.Struct):
@@ -147,6 +151,8 @@ async def get_message(request: web.Request) -> web.Response:
     )
     (stored,) = messages_in(block, 1)
     message = listed_message(page.messages[0], stored, raw=wants_msgpack(request))
+    if webhook_id := await webhook_id_of(request, queue_name(request), _message_id(request)):
+        message["webhook_id"] = webhook_id
     if len(block) > INLINE_BYTES and not wants_msgpack(request):
         return respond(request, msgspec.Raw(await encode_document(message)), headers=headers)
     return respond(request, message, headers=headers)
@@ -202,6 +208,8 @@ async def get_message_history(request: web.Request) -> web.Response:
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.final_state is not None:
         out.fate = final_state_out(redact(history.final_state, request[GRANT]))
+    out.webhook_id = await webhook_id_of(request, operation.queue, message_id) or UNSET
+    out.failed_response = await failed_response_of(request, operation.queue, message_id) or UNSET
     return respond(request, out, headers=headers)
 
 
@@ -221,7 +229,8 @@ async def await_message(request: web.Request) -> web.Response:
     found = reply.outcome
     out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
     # A note may hold the message's result, so it is for the producer and for keys that can read the message.
-    if found.note is not None and any(request[GRANT].allows(Need(right, name)) for right in (Right.SEND, Right.READ)):
+    may_read = any(request[GRANT].allows(Need(right, name)) for right in (Right.SEND, Right.READ))
+    if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):
         out.note = found.note
     if found.final_state is not None:
         out.fate = final_state_out(redact(found.final_state, request[GRANT]))

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, get_args
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import State
@@ -20,19 +21,24 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name, integer, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.pushed import WEBHOOK_ID, find_by_webhook_id, has_webhook_ids
 from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.push import visible_targets
 from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
-from trimaran.storage.rights import Right
+from trimaran.storage.rights import Need, Right
 
 FOUND_MAX = 100
 """The maximum number of results of each kind. More than that calls for a narrower search."""
 QUERIES_MAX = 400
 """The maximum number of content queries per request, which keeps it under about a second. The client continues."""
+WEBHOOK_QUEUES_MAX = 2000
+WEBHOOK_PAGES_MAX = 100
+"""A search for a webhook id in all queues reads this many pages, divided among them, and at least two of each."""
 _MESSAGE_REFERENCE = re.compile(r"(?:(?P<queue>[A-Za-z0-9_.-]+)/)?(?P<id>[0-9]{1,16})", re.ASCII)
 
 
@@ -41,10 +47,11 @@ class FoundMessageOut(msgspec.Struct):
 
     queue: str
     message_id: Id
-    state: State
+    state: Annotated[Literal[State, "gone"], describe("Only a search by webhook id finds a message that is gone.")]
     timestamp: Time
     by: Annotated[
-        Literal["id", "key", "consumer", "content"], describe("The part that matched; consumer means its lease holder.")
+        Literal["id", "key", "consumer", "content", "webhook_id"],
+        describe("The part that matched; consumer means its lease holder."),
     ]
     excerpt: Annotated[str, describe("The content around the match.")] | UnsetType = UNSET
 
@@ -69,7 +76,8 @@ async def search(request: web.Request) -> web.Response:
     part = text.lower()
     visible = await visible_queues(request)
     queues = await _find_queues(visible, part)
-    messages = [_message_out(each) for each in await _find_messages(request, text)]
+    found = await _find_messages(request, text) or await _find_pushed(request, visible, part)
+    messages = [_message_out(each) for each in found]
     producers, consumers = [await _find_registrations(request, kind, part) for kind in get_args(Kind)]
     return respond(request, SearchOut(queues, messages, producers, consumers))
 
@@ -84,17 +92,20 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
     check_existing_name(queue, "queue")
     wanted = authorize_local_read(request, SearchContent(queue, text, after))
     out = SearchOut([], [], [], [])
+    if not after and WEBHOOK_ID.fullmatch(text.lower()) and has_webhook_ids(request):
+        pushed = await find_by_webhook_id(request, queue, text.lower(), QUERIES_MAX)
+        out.messages += [_message_out(replace(pushed, excerpt=text))] if pushed else []
     for _ in range(QUERIES_MAX):
         page = (await continue_local_read(request, wanted)).outcome
         if isinstance(page, Refused):
             raise refused(page)
         out.messages += map(_message_out, page.messages[: FOUND_MAX - len(out.messages)])
         if len(out.messages) == FOUND_MAX:
-            return msgspec.structs.replace(out, after=out.messages[-1].message_id)
+            return replace(out, after=out.messages[-1].message_id)
         if page.is_complete:
             return out
-        wanted = msgspec.structs.replace(wanted, after=page.upto)
-    return msgspec.structs.replace(out, after=wanted.after)
+        wanted = replace(wanted, after=page.upto)
+    return replace(out, after=wanted.after)
 
 
 async def _find_queues(queues: Queues, part: str) -> list[str]:
@@ -120,10 +131,23 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
     for wanted in map(request[GRANT].bound, searches):
         start: int | None = wanted.start
         while start is not None and len(found) < FOUND_MAX:
-            page = await read_local(request, msgspec.structs.replace(wanted, start=start))
+            page = await read_local(request, replace(wanted, start=start))
             found += page.messages
             start = page.next_start
     return sorted(found[:FOUND_MAX], key=lambda each: each.queue)
+
+
+async def _find_pushed(request: web.Request, queues: Queues, text: str) -> list[FoundMessage]:
+    """Find a webhook id in the queues with push targets, those with retries first, and in their dead-letter queues."""
+    if not (WEBHOOK_ID.fullmatch(text) and has_webhook_ids(request) and request[GRANT].allows(Need(Right.READ, None))):
+        return []
+    targets = {each.queue for each in await visible_targets(request)}
+    pushed = sorted((each for each in queues.all if each.queue in targets), key=lambda each: not each.delayed)
+    names = dict.fromkeys(name for each in pushed for name in (each.settings.dead_letter_queue, each.queue))
+    searched = [name for name in names if name and request[GRANT].sees(name)][:WEBHOOK_QUEUES_MAX]
+    pages_max = max(2, WEBHOOK_PAGES_MAX // max(1, len(searched)))
+    found = [each for name in searched if (each := await find_by_webhook_id(request, name, text, pages_max))]
+    return [each for each in found if each.state != "gone"] or found
 
 
 async def _find_registrations(request: web.Request, kind: Kind, part: str) -> list[str]:
@@ -134,14 +158,14 @@ async def _find_registrations(request: web.Request, kind: Kind, part: str) -> li
         if not page.registrations:
             break
         found += [party.id for party in page.registrations if part in f"{party.id}\n{party.name}".lower()]
-        wanted = msgspec.structs.replace(wanted, after=page.registrations[-1].id)
+        wanted = replace(wanted, after=page.registrations[-1].id)
     return found[:FOUND_MAX]
 
 
 _TEXT = in_query(
     "text",
     {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
-    "A message id, QUEUE/ID, a message key, a consumer name, or part of a queue name.",
+    "A message id, QUEUE/ID, a message key, a webhook id, a consumer name, or part of a queue name.",
 )
 _QUEUE = in_query(
     "queue",

@@ -33,6 +33,9 @@ storageKey:
 # HTTP push is off until its addresses are allowed: {push_allow: "public,10.2.0.0/16"}.
 config: {}
 
+# Covers the preStop delay, the handover of leadership, and the requests in flight. Raise it with push_drain_ms.
+terminationGracePeriodSeconds: 45
+
 storage:
   # Kubernetes does not allow these to change after the installation. Use block storage, not NFS.
   size: 20Gi

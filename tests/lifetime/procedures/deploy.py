@@ -40,8 +40,11 @@ def _settings(site: Site) -> dict[str, int | None]:
 
 
 def _allow_push(machine: Machine) -> None:
-    """Let the node call the workstation. Earlier releases reject the setting."""
-    machine.configure(push_allow=f"{HUB}/32" if level_of(machine.release) >= PUSH_LEVEL else None)
+    """Let the node call the workstation. Earlier releases reject the settings."""
+    level = level_of(machine.release)
+    machine.configure(
+        push_allow=f"{HUB}/32" if level >= PUSH_LEVEL else None, push_response_bytes=256 if level > PUSH_LEVEL else None
+    )
 
 
 def adapt_settings(site: Site, machine: Machine) -> None:

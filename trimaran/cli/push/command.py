@@ -167,6 +167,8 @@ def send_trial(
     else:
         verdict = "delivered" if trial["delivered"] else "not delivered"
         print_line(printable(f"{verdict}: {trial['reason']} ({trial['duration_ms']} ms, from node {trial['node']})"))
+        if "response" in trial:
+            print_line(f"response: {printable(trial['response'])}")
     return Exit.DONE if trial["delivered"] else Exit.FAILED
 
 
@@ -200,6 +202,7 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
 
     ```
     trimaran push resume mails
+    trimaran queues retry-now mails
     ```
     """
     target = Client(url).request("POST", path_of("queue", queue, "push/resume"), returns=PushTargetOut)

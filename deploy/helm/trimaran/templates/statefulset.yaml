@@ -34,8 +34,7 @@ spec:
       automountServiceAccountToken: false
       # Kubernetes would otherwise set TRIMARAN_* variables, which a node reads as settings.
       enableServiceLinks: false
-      # Covers the preStop delay, the handover of leadership, and the requests in flight.
-      terminationGracePeriodSeconds: 45
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 45 }}
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}

@@ -1,0 +1,65 @@
+"""Applies --push-allow and the refusal of the cluster's own ports to the addresses of a request."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from ipaddress import ip_address
+
+from yarl import URL
+
+from trimaran.api.push.allow_list import AllowList, Refusal
+from trimaran.api.push.own_ports import RESOLVE_TIMEOUT_S, OwnPorts
+from trimaran.client.transport.resolver import Resolver
+
+CACHE_S = 10.0
+"""How long the addresses of a name are used, as in aiohttp."""
+
+
+class AddressChecks:
+    """The checks of one node."""
+
+    def __init__(self, allowed: AllowList, own_ports: OwnPorts) -> None:
+        self._allowed = allowed
+        self._own_ports = own_ports
+        self._lookups: dict[str, asyncio.Task[list[str]]] = {}
+        self._expires_s = 0.0
+
+    def check(self, host: str, port: int, scheme: str) -> Refusal | None:
+        """Return the reason why an IP address may not be called, or None. Raises `ValueError` for a name."""
+        address = ip_address(host)
+        refusal = self._allowed.check(address, is_https=scheme == "https")
+        return Refusal.OWN_PORT if refusal is None and self._own_ports.includes(address, port) else refusal
+
+    def check_unresolved(self, url: URL) -> Refusal | None:
+        """Return the refusal that every request to `url` would get, if that is known without resolving its host."""
+        try:
+            return self.check(url.raw_host or "", url.port or 0, url.scheme)
+        except ValueError:
+            return self._allowed.check_scheme(is_https=url.scheme == "https")
+
+    async def check_for_proxy(self, url: URL) -> Refusal | None:
+        """Check every address of the host, because the proxy may choose any of them.
+
+        Nodes behind a proxy often cannot resolve public names, so such a name is treated as a public address.
+        """
+        if time.monotonic() >= self._expires_s:
+            self._lookups = {}
+            self._expires_s = time.monotonic() + CACHE_S
+        host = url.raw_host or ""
+        if host not in self._lookups:
+            self._lookups[host] = asyncio.create_task(_resolve(host))
+        addresses = await asyncio.shield(self._lookups[host])
+        if not addresses and not (self._allowed.public and url.scheme == "https"):
+            return Refusal.UNRESOLVED
+        refusals = (self.check(address, url.port or 0, url.scheme) for address in addresses)
+        return self.check_unresolved(url) or next(filter(None, refusals), None)
+
+
+async def _resolve(host: str) -> list[str]:
+    try:
+        async with asyncio.timeout(RESOLVE_TIMEOUT_S):
+            return [each["host"] for each in await Resolver().resolve(host, 0, socket.AF_UNSPEC)]
+    except OSError:
+        return []

@@ -1,0 +1,47 @@
+"""The setting --push-proxy: an HTTP proxy that carries all push requests."""
+
+from __future__ import annotations
+
+import base64
+from pathlib import Path
+from typing import NamedTuple
+
+from yarl import URL
+
+from trimaran.api.push.endpoints import parse_url
+
+
+class Proxy(NamedTuple):
+    """A proxy's address, and the headers that authenticate the node to it."""
+
+    url: URL
+    headers: dict[str, str]
+
+    def __repr__(self) -> str:
+        """Omit the credentials, because the representation may be logged."""
+        return f"Proxy({self.url})"
+
+
+def read_proxy(text: str, credentials: Path | None) -> Proxy | None:
+    """Return the proxy of a node's settings, or None if there is none. Raises `ValueError`, which quotes no secret."""
+    if not text:
+        if credentials is not None:
+            raise ValueError("--push-proxy-credentials needs --push-proxy")
+        return None
+    if "@" in text:  # settings are in the arguments of the node's processes, which all users can list
+        raise ValueError("--push-proxy must not contain a password: put USER:PASSWORD into --push-proxy-credentials")
+    try:
+        url = parse_url(text)
+    except ValueError:
+        url = None
+    if url is None or url.path_qs not in ("", "/"):
+        raise ValueError("--push-proxy is not a proxy's URL: expected http(s)://HOST:PORT")
+    if credentials is None:
+        return Proxy(url, {})
+    try:
+        line = credentials.read_bytes().removeprefix(b"\xef\xbb\xbf").rstrip(b"\r\n")
+    except OSError as error:
+        raise ValueError(f"--push-proxy-credentials {credentials}: cannot read it: {error.strerror}") from None
+    if b":" not in line or any(byte < 32 for byte in line):
+        raise ValueError(f"--push-proxy-credentials {credentials}: expected one line of UTF-8, USER:PASSWORD")
+    return Proxy(url, {"proxy-authorization": f"Basic {base64.b64encode(line).decode()}"})

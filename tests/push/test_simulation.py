@@ -1,0 +1,229 @@
+"""Fairness between messages and between targets, in a seeded simulation of endpoints. All times are simulated."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from tests.push.simulation import HANG, NO_CONNECTION, simulate
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.settings import Backoff, QueueSettings
+
+FAILURES = [404, 429, 500, 502, 503]
+
+
+@pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (1, 2))])
+def run(request, tmp_path):
+    return lambda story: simulate(story, f"{request.node.name} {request.param}", tmp_path)
+
+
+def fails_bad(status):
+    async def handle(body):
+        return status if body.startswith("bad") else 200
+
+    return handle
+
+
+def responds(status, after_s=0):
+    async def handle(_):
+        await asyncio.sleep(after_s)
+        return status
+
+    return handle
+
+
+@pytest.mark.parametrize(("status", "limit_s"), [*((each, 4) for each in FAILURES), (HANG, 70)])
+@pytest.mark.parametrize("groups", [0, 25])
+def test_run_of_bad_messages_delays_good_ones_briefly(run, status, limit_s, groups):
+    async def story(world):
+        await world.target("q", fails_bad(status), attempts_max=5, fifo=bool(groups))
+        await world.send("q", "bad", 25, groups)
+        await world.send("q", "good", 50, groups)
+        assert await world.time_until_delivered("q", 50) < limit_s
+
+    run(story)
+
+
+@pytest.mark.extended
+def test_thousand_bad_messages_delay_good_ones_once(run):
+    async def story(world):
+        await world.target("q", fails_bad(500), attempts_max=5)
+        await world.send("q", "bad", 1000)
+        await world.send("q", "good", 1)
+        assert await world.time_until_delivered("q", 1) < 240
+        for number in range(60):
+            await world.send("q", f"good{number}", 1)
+            assert await world.time_until_delivered("q", number + 2) < 3
+            await asyncio.sleep(1)
+
+    run(story)
+
+
+@pytest.mark.parametrize("status", [*FAILURES, HANG])
+def test_bad_messages_among_good_ones_use_their_attempts_and_slow_nothing(run, status):
+    async def story(world):
+        await world.target("q", fails_bad(status), 30, 2000, attempts_max=3, backoff=Backoff(base_ms=1000))
+        for number in range(200):
+            await world.send("q", "bad" * (number < 20) + str(number), 1)
+            await world.send("q", f"good{number}", 9)
+            assert await world.time_until_delivered("q", 10 * (number + 1) - min(number + 1, 20)) < 0.5
+        assert (await world.info("q")).dead == 20
+
+    run(story)
+
+
+@pytest.mark.parametrize("status", [NO_CONNECTION, 429, 500, 503])
+@pytest.mark.parametrize(("count", "outage_s"), [(1, 90), (30, 300), (1000, 30)])
+def test_outage_keeps_the_attempts_and_ends_within_seconds(run, status, count, outage_s):
+    async def story(world):
+        await world.target("q", responds(status), attempts_max=100, backoff=Backoff("fixed", 5000))
+        await world.send("q", "m", count)
+        await asyncio.sleep(outage_s)
+        attempts = {each.body: each.attempt - 1 for each in world.network.requests["q"]}
+        assert sum(attempts.values()) <= (18 if count == 1 else 16) + outage_s // 15
+        assert sum(each.started_s > world.now_s - 10 for each in world.network.requests["q"]) <= 450
+        world.network.handlers["q"] = responds(200)
+        assert await world.time_until_delivered("q", count) < 15
+
+    run(story)
+
+
+@pytest.mark.parametrize("outage_s", [1, 600])
+def test_long_requests_neither_stop_nor_slow_a_recovery(run, outage_s):
+    async def story(world):
+        await world.target("q", responds(HANG), concurrency=20, timeout_ms=1_800_000)
+        await world.send("q", "long", 1)
+        await asyncio.sleep(1)
+        world.network.handlers["q"] = responds(NO_CONNECTION)
+        await world.send("q", "m", 40)
+        await asyncio.sleep(outage_s)
+        world.network.handlers["q"] = responds(HANG)
+        await asyncio.sleep(15)
+        assert world.network.in_flight["q"] == 20
+
+    run(story)
+
+
+@pytest.mark.parametrize("per_s", [5, 20, 200])
+def test_rate_adapts_to_an_endpoint_that_responds_429(run, per_s):
+    async def story(world):
+        free_s = 0
+
+        async def limited(_):
+            nonlocal free_s
+            if world.now_s < free_s:
+                return 429
+            free_s = max(free_s, world.now_s - 0.02) + 1 / per_s
+            return 200
+
+        await world.target("q", limited, backoff=Backoff("fixed", 1000))
+        await world.send("q", "m", 600)
+        assert await world.time_until_delivered("q", 600) < 2 * 600 / per_s + 2
+        assert len(world.network.requests["q"]) < 1.5 * 600
+
+    run(story)
+
+
+def test_target_reaches_its_concurrency_beside_many_busy_ones(run):
+    async def story(world):
+        world.commit_s = 0.1
+        for number in range(100):
+            await world.target(f"fast{number}", responds(200), concurrency=2)
+            await world.send(f"fast{number}", "m", 40)
+        await world.target("slow", responds(200, after_s=3), concurrency=40)
+        await world.send("slow", "m", 400)
+        await asyncio.sleep(5)
+        assert world.network.in_flight["slow"] == 40
+        done = [len(world.network.delivered_s[f"fast{number}"]) for number in range(100)]
+        assert 0 < max(done) / 2 <= min(done) < 40
+
+    run(story)
+
+
+def test_many_dead_endpoints_share_one_rate_of_probes(run, monkeypatch):
+    monkeypatch.setattr("trimaran.api.push.window.PROBES_PER_S_MAX", 2)
+
+    async def story(world):
+        for number in range(20):
+            await world.target(f"q{number}", responds(NO_CONNECTION))
+            await world.send(f"q{number}", "m", 30)
+        await asyncio.sleep(100)
+        requests = [each for queue in world.network.requests.values() for each in queue]
+        assert 0 < sum(each.started_s > world.now_s - 50 for each in requests) <= 2 * 50 + 20
+
+    run(story)
+
+
+@pytest.mark.parametrize(("fifo", "is_killed", "wait_s"), [(0, 0, 0), (0, 1, 10), (1, 0, 540), (1, 1, 550)])
+def test_request_of_a_stopped_pusher_moves_on_soon_unless_a_group_could_overlap(run, fifo, is_killed, wait_s):
+    async def story(world):
+        await world.target("q", responds(HANG), timeout_ms=600_000, fifo=bool(fifo))
+        await world.send("q", "m", 1, groups=1)
+        await asyncio.sleep(60)
+        world.network.handlers["q"] = responds(200)
+        await (world.kill_pusher() if is_killed else world.stop_pusher(0))
+        world.start_pusher()
+        assert wait_s - 6 < await world.time_until_delivered("q", 1) < wait_s + 1
+        assert [each.attempt for each in world.network.requests["q"]] == [1, 1 + is_killed]
+
+    run(story)
+
+
+def test_long_request_is_not_repeated_when_its_lease_ends_in_an_outage_of_the_cluster(run):
+    async def story(world):
+        await world.target("q", responds(200, after_s=100), timeout_ms=600_000)
+        await world.send("q", "m", 3)
+        await asyncio.sleep(20)
+        world.link.is_cut = True
+        await asyncio.sleep(30)
+        assert (await world.info("q")).ready == 3
+        world.link.is_cut = False
+        await asyncio.sleep(60)
+        assert (len(world.network.requests["q"]), (await world.info("q")).counts.acked) == (3, 3)
+
+    run(story)
+
+
+def test_fast_endpoint_does_not_wait_for_commits_and_a_stall_returns_the_messages_leased_ahead(run):
+    async def story(world):
+        world.commit_s = 0.01
+        await world.target("q", responds(200))
+        await world.send("q", "m", 4000)
+        assert await world.time_until_delivered("q", 2000) < 1.2  # one commit for ten messages would take 2.4 s
+        world.network.handlers["q"] = responds(HANG)
+        await asyncio.sleep(3)
+        assert ((await world.info("q")).leased, world.network.in_flight_max["q"]) == (10, 10)
+        world.network.handlers["q"] = responds(200)
+        await world.time_until_delivered("q", 4000)
+        assert Counter(each.attempt for each in world.network.requests["q"])[1] >= 4000
+
+    run(story)
+
+
+def test_random_endpoints_restarts_and_changes_lose_nothing_and_keep_groups_in_order(run):
+    async def story(world):
+        rng, queues = world.rng, {f"q{number}": number % 2 == 0 for number in range(4)}
+        for queue, fifo in queues.items():
+            await world.target(queue, responds(200), 5, 3000, fifo=fifo, backoff=Backoff("fixed", 500))
+        for step in range(30):
+            queue = rng.choice(list(queues))
+            status = rng.choice([200, 200, 400, NO_CONNECTION, HANG, *FAILURES])
+            world.network.handlers[queue] = responds(status, rng.choice([0, 0.1, 2]))
+            for each in queues:
+                await world.send(each, f"{step:02}", 10, groups=1)
+            if rng.random() < 0.2:
+                await (world.kill_pusher() if rng.random() < 0.5 else world.stop_pusher(rng.choice([0, 5])))
+                world.start_pusher()
+            elif rng.random() < 0.2:
+                settings = QueueSettings(fifo=queues[queue], backoff=Backoff("fixed", 500 + step))
+                await world.do(PutQueue(queue, settings))
+            await asyncio.sleep(rng.uniform(0, 5))
+        world.network.handlers |= dict.fromkeys(queues, responds(200))
+        for queue, fifo in queues.items():
+            await world.time_until_delivered(queue, 300, limit_s=120)
+            assert world.network.in_flight_max[queue] <= 5
+            assert len({(each.body, each.webhook_id) for each in world.network.requests[queue]}) == 300
+            order = list(world.network.delivered_s[queue])
+            assert not fifo or sorted(order, key=lambda body: body[:2]) == sorted(order)
+
+    run(story)
