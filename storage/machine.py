@@ -246,8 +246,6 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return push_targets.apply(work, operation)
         case EndLeases():
             return end_leases(work, operation)
-        case RetryNow():
-            return retry_now(work, operation)
         case SetCalendar():
             return set_calendar(work, operation)
         case RaiseLevel():
@@ -292,6 +290,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return quotas.apply(work, operation)
     if isinstance(operation, PushOperation):
         return push_targets.apply(work, operation)
+    if isinstance(operation, RetryNow):
+        return retry_now(work, operation)
     return access_keys.apply(work, operation)
 
 

@@ -23,8 +23,8 @@ from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN, reservation_of
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
 from trimaran.api.input.json_errors import choices_at, syntax_error
+from trimaran.api.input.proxy import Proxy
 from trimaran.api.input.text import as_utf8
-from trimaran.api.push.proxy import Proxy
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 from trimaran.storage.subscription_queues import is_subscription_queue

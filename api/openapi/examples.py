@@ -61,6 +61,7 @@ _MORNINGS = [f"2023-11-{day}T08:00:00.000Z" for day in (15, 16, 17, 20, 21)]
 
 PUSH_URL = "https://app.example/hooks/mail"
 """Whatever runs the examples with push turned on must replace this with the URL of its own server."""
+WEBHOOK_ID = "3f0c5c1e-8a47-4d0b-9d5e-0c2b7a1e6f44"
 PUSH_SECRET = "whsec_ZXhhbXBsZSBvbmx5LCBuZXZlciB1c2UgdGhpcyBrZXk="
 _TARGET = {
     "queue": "hooks",
@@ -117,7 +118,7 @@ EXAMPLES: tuple[Example, ...] = (
     ),
     Example("GET /v1/queues/orders/messages?after=0&limit=1", response={"messages": [_ORDER]}),
     Example("GET /v1/queues/orders/messages?key=order%207", response={"messages": [_ORDER]}),
-    Example("GET /v1/queues/orders/messages/1", response=_ORDER),
+    Example("GET /v1/queues/orders/messages/1", response=_ORDER | {"webhook_id": WEBHOOK_ID}),
     Example(
         "GET /v1/queues/orders/messages/2/why",
         response={
@@ -180,6 +181,7 @@ EXAMPLES: tuple[Example, ...] = (
             "here": True,
             "events": [{"timestamp": _AT, "event": "leased", "consumer": "worker 1"}],
             "forgotten": 0,
+            "webhook_id": WEBHOOK_ID,
         },
     ),
     Example(
@@ -240,7 +242,7 @@ EXAMPLES: tuple[Example, ...] = (
     ),
     Example("POST /v1/queues/orders/pause"),
     Example("POST /v1/queues/orders/resume"),
-    Example("POST /v1/queues/orders/retry-now", response={"retried": 0}),
+    Example("POST /v1/queues/orders/retry-now", response={"retried": 1}),
     Example("POST /v1/queues/orders/purge", response={"purged": 1}),
     Example("DELETE /v1/queues/orders", None, 204),
     # --- dead letters -------------------------------------------------------------------------------------------------

@@ -22,12 +22,12 @@ from msgspec.structs import replace
 from yarl import URL
 
 from trimaran import __version__
+from trimaran.api.input.proxy import Proxy
 from trimaran.api.push.address_checks import AddressChecks
 from trimaran.api.push.allow_list import AllowList, Refusal
 from trimaran.api.push.connector import CURRENT_HANDLER, READ_BYTES_MAX, BoundedConnector
 from trimaran.api.push.endpoints import Endpoint, parse_url
 from trimaran.api.push.own_ports import OwnPorts
-from trimaran.api.push.proxy import Proxy
 from trimaran.api.push.responses import Kind, Result, result_of
 from trimaran.client.transport.resolver import Resolver
 

@@ -119,6 +119,7 @@ Management = (
     | QuotaOperation
     | AccessKeyOperation
     | PushOperation
+    | RetryNow
 )
 """Administrative operations, as opposed to those that send, receive and settle messages."""
 
@@ -203,7 +204,6 @@ Change = (
     | AddSigningKey
     | DeactivateConsumer
     | EndLeases
-    | RetryNow
     | ReportPushHealth
     | BackupOperation
     | ShardOperation

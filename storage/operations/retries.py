@@ -51,6 +51,8 @@ class RetriedNow(msgspec.Struct, array_like=True, frozen=True, tag=182):
     """The number of messages whose delay has ended."""
 
     count: int
+    now_ms: int
+    """This is for `FindRetries`, so it stays in cluster time."""
 
 
 class FindRetries(Returns["RetriesFound"], frozen=True, tag=183):
@@ -59,8 +61,10 @@ class FindRetries(Returns["RetriesFound"], frozen=True, tag=183):
     traits = Traits(RETRY_NOW_LEVEL, Right.MANAGE, Scope.QUEUE)
 
     queue: str
+    failed_by_ms: int
+    """Only messages that had failed by this cluster time, so that none is retried twice."""
     start: bytes = b""
-    """The `RetriesFound.resume` of the previous scan. Messages that have failed since the first scan are left out."""
+    """The `RetriesFound.resume` of the previous scan."""
 
 
 class RetriesFound(msgspec.Struct, array_like=True, frozen=True, tag=183):

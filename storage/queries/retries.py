@@ -14,15 +14,15 @@ SEGMENTS_LOOKED_AT = 2000
 
 
 def answer(state: State, query: FindRetries) -> RetriesFound | Refused:
-    """Scan a queue's lease and delay timers, soonest first. `start` is the first scan's time, and a timer's key."""
+    """Scan a queue's lease and delay timers, soonest first."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
-    began_ms = int.from_bytes(query.start[:8]) or records.decode_shard(state.get(keys.SHARD_KEY) or b"").clock_ms
+    by_ms = query.failed_by_ms
     prefix = keys.lane_prefix(keys.lane_of(keys.TIMER_CHUNK, keys.u32(queue.number)))
     runs: list[tuple[int, int]] = []
     looked_at = 0
-    for key, _ in state.scan(prefix, query.start[8:]) if queue.delayed else ():
+    for key, _ in state.scan(prefix, query.start) if queue.delayed else ():
         due_ms, _, subject = keys.read_timer(key)
         number, chunk_id = keys.read_chunk_subject(subject)
         record = state.get(keys.chunk_key(number, chunk_id))
@@ -31,10 +31,10 @@ def answer(state: State, query: FindRetries) -> RetriesFound | Refused:
         found = [
             (chunk_id + each.first, each.count)
             for each in segments
-            if each.due_ms == due_ms and waits_for_retry(each, began_ms) and each.ready_ms <= began_ms
+            if each.due_ms == due_ms and waits_for_retry(each, by_ms) and each.ready_ms <= by_ms
         ]
         if looked_at >= SEGMENTS_LOOKED_AT or len(runs) + len(found) > RUNS_MAX:
-            return RetriesFound(runs, keys.u64(began_ms) + key[len(prefix) :])
+            return RetriesFound(runs, key[len(prefix) :])
         looked_at += len(segments)
         runs += found
     return RetriesFound(runs)

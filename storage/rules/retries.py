@@ -26,4 +26,4 @@ def retry_now(work: UnitOfWork, operation: RetryNow) -> Outcome:
                     if waits_for_retry(segment, work.now_ms):
                         segment.due_ms = work.now_ms
                         count += segment.count
-    return RetriedNow(count)
+    return RetriedNow(count, work.now_ms)

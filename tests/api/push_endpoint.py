@@ -7,7 +7,7 @@ from aiohttp.test_utils import RawTestServer
 
 from tests.api.keys import SEAL, keyed_gateway
 from trimaran.api.access.sealing import SealFile
-from trimaran.api.openapi.examples import PUSH_SECRET, PUSH_URL
+from trimaran.api.openapi.examples import PUSH_SECRET, PUSH_URL, WEBHOOK_ID
 from trimaran.api.push.endpoints import Endpoint, seal_endpoint
 from trimaran.storage.operations.push.commands import ConfirmHttpSubscription, PutHttpSubscription, ReportPushHealth
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -36,6 +36,7 @@ class Recorder:
     def as_example(self, value):
         """Replace the values of a push response that differ between runs."""
         fixed = {"secret": PUSH_SECRET, "duration_ms": 12, "old_secrets_expire": "2023-11-14T23:13:20.000Z"}
+        fixed["webhook_id"] = WEBHOOK_ID
         if isinstance(value, dict):
             return {name: fixed.get(name) or self.as_example(each) for name, each in value.items()}
         if isinstance(value, list):

@@ -656,7 +656,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
         yield search.FindAbandonedLeases(queue, ["second"])
-        yield from (FindRetries(queue), ListOrigins(queue))
+        yield from (FindRetries(queue, START_MS + MINUTE_MS), ListOrigins(queue))
     for topic in names(keys.TOPICS):
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
         yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])

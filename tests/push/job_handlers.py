@@ -8,7 +8,12 @@ import fastapi
 import flask
 from fastapi.responses import StreamingResponse
 
+STEP_S = 0.15
 fastapi_app, flask_app = fastapi.FastAPI(), flask.Flask(__name__)
+
+
+async def work_step():
+    await asyncio.sleep(STEP_S)
 
 
 def finish(job, attempt):
@@ -25,7 +30,7 @@ async def fastapi_job(request: fastapi.Request):
     async def work():
         for _ in range(4):
             yield "." * 5000
-            await asyncio.sleep(0.15)
+            await work_step()
         finish(job, request.headers["trimaran-attempt"])
 
     return StreamingResponse(work())
@@ -38,7 +43,7 @@ def flask_job():
     def work():
         for _ in range(4):
             yield "." * 5000
-            time.sleep(0.15)
+            time.sleep(STEP_S)
         finish(job, attempt)
 
     return work()

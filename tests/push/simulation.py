@@ -29,6 +29,13 @@ from trimaran.testing.node import _Router, _Shard
 NO_CONNECTION, HANG = "no connection", "hang"
 
 
+async def rest(seconds):
+    """Let simulated time pass."""
+    rested = asyncio.Event()
+    asyncio.get_running_loop().call_later(seconds, rested.set)
+    await rested.wait()
+
+
 class Request(NamedTuple):
     body: str
     webhook_id: str
@@ -37,7 +44,7 @@ class Request(NamedTuple):
 
 
 class Network:
-    """Takes the place of a `Sender`. A handler returns a status, `NO_CONNECTION` or `HANG`, and may sleep first."""
+    """Takes the place of a `Sender`. A handler returns a status, `NO_CONNECTION` or `HANG`, and may take time."""
 
     def __init__(self, rng):
         self.own_ports = SimpleNamespace(refresh=lambda: asyncio.sleep(0))
@@ -54,7 +61,7 @@ class Network:
         self.in_flight_max[queue] = max(self.in_flight_max[queue], self.in_flight[queue])
         try:
             async with asyncio.timeout(timeout_s):
-                await asyncio.sleep(self._rng.uniform(0.001, 0.003))
+                await rest(self._rng.uniform(0.001, 0.003))
                 if (status := await self.handlers[queue](request.body)) == HANG:
                     await asyncio.Event().wait()
         except TimeoutError:
@@ -76,9 +83,9 @@ class _Link:
         return getattr(self._world.router, name)
 
     async def submit(self, operation, **options):
-        await asyncio.sleep(self._world.commit_s * self._world.rng.uniform(0.5, 1.5))
+        await rest(self._world.commit_s * self._world.rng.uniform(0.5, 1.5))
         if self.is_cut:
-            await asyncio.sleep(1)
+            await rest(1)
             raise ClusterError("not_done", "the cluster is unavailable")
         return await self._world.router.submit(operation, **options)
 
@@ -134,7 +141,7 @@ class World:
         began_s = self.now_s
         while len(self.network.delivered_s[queue]) < count:
             assert self.now_s - began_s < limit_s, f"only {len(self.network.delivered_s[queue])} of {count} arrived"
-            await asyncio.sleep(0.1)
+            await rest(0.1)
         return self.now_s - began_s
 
     async def play(self, story):

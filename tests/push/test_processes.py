@@ -149,7 +149,7 @@ async def test_stopping_node_finishes_a_request_that_outlasts_its_request_timeou
         release.set()
         assert await asyncio.to_thread(leader.process.wait, 60) == 0
         leader.start()
-        await cluster.healthy()
+        await cluster.connected()
         await eventually(is_empty, "the message is acked", 30)
     assert len(hook.posts) == 1
 

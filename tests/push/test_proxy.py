@@ -13,9 +13,9 @@ from tests.api.test_https import Place
 from tests.client.proxies import Link
 from tests.push.receiver import receiver
 from tests.push.test_sender import post, url_of
+from trimaran.api.input.proxy import Proxy, read_proxy
 from trimaran.api.push import address_checks
 from trimaran.api.push.allow_list import Refusal
-from trimaran.api.push.proxy import Proxy, read_proxy
 from trimaran.api.push.responses import Kind
 from trimaran.node.certificates import CA_CERT
 from trimaran.node.config import ConfigError, load

@@ -12,6 +12,7 @@ from aiohttp import web
 from tests.api.fake_client import FakeClient
 from tests.api.test_https import Place
 from tests.processes.nodes import eventually
+from tests.push.job_handlers import work_step
 from tests.push.receiver import hang, receiver
 from trimaran.api.push import sender as sender_module
 from trimaran.api.push.allow_list import AllowList, Refusal
@@ -155,7 +156,7 @@ async def test_request_lasts_until_its_response_has_ended(hook, size):
     async def respond(request, _):
         await (response := web.StreamResponse()).prepare(request)
         for _ in range(3):
-            await asyncio.sleep(0.15)
+            await work_step()
             await response.write(b"x" * size)
         ended.append(request.transport.get_extra_info("peername"))
         return response

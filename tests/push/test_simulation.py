@@ -1,11 +1,10 @@
 """Fairness between messages and between targets, in a seeded simulation of endpoints. All times are simulated."""
 
-import asyncio
 from collections import Counter
 
 import pytest
 
-from tests.push.simulation import HANG, NO_CONNECTION, simulate
+from tests.push.simulation import HANG, NO_CONNECTION, rest, simulate
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import Backoff, QueueSettings
 
@@ -26,7 +25,7 @@ def fails_bad(status):
 
 def responds(status, after_s=0):
     async def handle(_):
-        await asyncio.sleep(after_s)
+        await rest(after_s)
         return status
 
     return handle
@@ -54,7 +53,7 @@ def test_thousand_bad_messages_delay_good_ones_once(run):
         for number in range(60):
             await world.send("q", f"good{number}", 1)
             assert await world.time_until_delivered("q", number + 2) < 3
-            await asyncio.sleep(1)
+            await rest(1)
 
     run(story)
 
@@ -78,7 +77,7 @@ def test_outage_keeps_the_attempts_and_ends_within_seconds(run, status, count, o
     async def story(world):
         await world.target("q", responds(status), attempts_max=100, backoff=Backoff("fixed", 5000))
         await world.send("q", "m", count)
-        await asyncio.sleep(outage_s)
+        await rest(outage_s)
         attempts = {each.body: each.attempt - 1 for each in world.network.requests["q"]}
         assert sum(attempts.values()) <= (18 if count == 1 else 16) + outage_s // 15
         assert sum(each.started_s > world.now_s - 10 for each in world.network.requests["q"]) <= 450
@@ -93,12 +92,12 @@ def test_long_requests_neither_stop_nor_slow_a_recovery(run, outage_s):
     async def story(world):
         await world.target("q", responds(HANG), concurrency=20, timeout_ms=1_800_000)
         await world.send("q", "long", 1)
-        await asyncio.sleep(1)
+        await rest(1)
         world.network.handlers["q"] = responds(NO_CONNECTION)
         await world.send("q", "m", 40)
-        await asyncio.sleep(outage_s)
+        await rest(outage_s)
         world.network.handlers["q"] = responds(HANG)
-        await asyncio.sleep(15)
+        await rest(15)
         assert world.network.in_flight["q"] == 20
 
     run(story)
@@ -132,7 +131,7 @@ def test_target_reaches_its_concurrency_beside_many_busy_ones(run):
             await world.send(f"fast{number}", "m", 40)
         await world.target("slow", responds(200, after_s=3), concurrency=40)
         await world.send("slow", "m", 400)
-        await asyncio.sleep(5)
+        await rest(5)
         assert world.network.in_flight["slow"] == 40
         done = [len(world.network.delivered_s[f"fast{number}"]) for number in range(100)]
         assert 0 < max(done) / 2 <= min(done) < 40
@@ -147,7 +146,7 @@ def test_many_dead_endpoints_share_one_rate_of_probes(run, monkeypatch):
         for number in range(20):
             await world.target(f"q{number}", responds(NO_CONNECTION))
             await world.send(f"q{number}", "m", 30)
-        await asyncio.sleep(100)
+        await rest(100)
         requests = [each for queue in world.network.requests.values() for each in queue]
         assert 0 < sum(each.started_s > world.now_s - 50 for each in requests) <= 2 * 50 + 20
 
@@ -159,7 +158,7 @@ def test_request_of_a_stopped_pusher_moves_on_soon_unless_a_group_could_overlap(
     async def story(world):
         await world.target("q", responds(HANG), timeout_ms=600_000, fifo=bool(fifo))
         await world.send("q", "m", 1, groups=1)
-        await asyncio.sleep(60)
+        await rest(60)
         world.network.handlers["q"] = responds(200)
         await (world.kill_pusher() if is_killed else world.stop_pusher(0))
         world.start_pusher()
@@ -173,12 +172,12 @@ def test_long_request_is_not_repeated_when_its_lease_ends_in_an_outage_of_the_cl
     async def story(world):
         await world.target("q", responds(200, after_s=100), timeout_ms=600_000)
         await world.send("q", "m", 3)
-        await asyncio.sleep(20)
+        await rest(20)
         world.link.is_cut = True
-        await asyncio.sleep(30)
+        await rest(30)
         assert (await world.info("q")).ready == 3
         world.link.is_cut = False
-        await asyncio.sleep(60)
+        await rest(60)
         assert (len(world.network.requests["q"]), (await world.info("q")).counts.acked) == (3, 3)
 
     run(story)
@@ -191,7 +190,7 @@ def test_fast_endpoint_does_not_wait_for_commits_and_a_stall_returns_the_message
         await world.send("q", "m", 4000)
         assert await world.time_until_delivered("q", 2000) < 1.2  # one commit for ten messages would take 2.4 s
         world.network.handlers["q"] = responds(HANG)
-        await asyncio.sleep(3)
+        await rest(3)
         assert ((await world.info("q")).leased, world.network.in_flight_max["q"]) == (10, 10)
         world.network.handlers["q"] = responds(200)
         await world.time_until_delivered("q", 4000)
@@ -217,7 +216,7 @@ def test_random_endpoints_restarts_and_changes_lose_nothing_and_keep_groups_in_o
             elif rng.random() < 0.2:
                 settings = QueueSettings(fifo=queues[queue], backoff=Backoff("fixed", 500 + step))
                 await world.do(PutQueue(queue, settings))
-            await asyncio.sleep(rng.uniform(0, 5))
+            await rest(rng.uniform(0, 5))
         world.network.handlers |= dict.fromkeys(queues, responds(200))
         for queue, fifo in queues.items():
             await world.time_until_delivered(queue, 300, limit_s=120)

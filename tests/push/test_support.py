@@ -111,9 +111,16 @@ async def test_retry_now_retries_each_waiting_message_once_and_no_delayed_send(n
         assert await client.queue("jobs").retry_now() == 599
     await hook.wait_for(1199)
     await node.until(delayed=601)
+    counts = []
+    for _ in range(2):
+        await node.shard.advance_time(1, [])
+        counts.append((await node.ok("POST", "/v1/queues/jobs/retry-now", **{"Idempotency-Key": "k"}))["retried"])
+        await hook.wait_for(1798)
+        await node.until(delayed=601)
+    assert counts == [599, 0]
     hook.respond = lambda *_: 200
     visitor = Visitor(node)
     await visitor.send("/queues/jobs/push", (await visitor.get("/queues/jobs/push")).form(do="retry-now"))
     await node.until(ready=0, leased=0, delayed=2)
-    assert [each.headers["trimaran-attempt"] for each in hook.posts] == ["1"] * 600 + ["2"] * 599 + ["3"] * 599
+    assert [each.headers["trimaran-attempt"] for each in hook.posts] == ["1"] * 600 + sorted("234" * 599)
     assert (await ask(node, "POST", "/v1/queues/none/retry-now")).status == 404

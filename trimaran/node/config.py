@@ -21,10 +21,10 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 import msgspec
 
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
+from trimaran.api.input.proxy import Proxy, read_proxy
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
 from trimaran.api.push.allow_list import AllowList
-from trimaran.api.push.proxy import Proxy, read_proxy
 from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.storage.limits import OPERATION_BYTES_MAX, PUSH_TIMEOUT_MS_MAX
 

@@ -240,7 +240,7 @@ class TopicMessage(NamedTuple):
     attributes: dict[str, Attribute]
     group: str | None
     dedup_id: str | None
-    variants: dict[str, str]
+    variants: dict[str, str] = {}
     """The texts for URLs, by "http", "https" or "default"; empty if they get `text`."""
 
 

@@ -359,8 +359,8 @@ class ModelComparison(RuleBasedStateMachine):
             assert answer(store, GetMessage(name, message_id))[0].final_state.what == "forgotten"
         self.compare_notes(store, queue, name)
         self.compare_origins(store, queue, name)
-        found, _ = answer(store, FindRetries(name))
         clock_ms = records.decode_shard(store.get(keys.SHARD_KEY)).clock_ms
+        found, _ = answer(store, FindRetries(name, clock_ms))
         assert (
             sorted(first + offset for first, count in found.runs for offset in range(count))
             == [message.message_id for message in queue.messages if message.waits_for_retry(clock_ms)]

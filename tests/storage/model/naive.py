@@ -195,7 +195,7 @@ class Naive:
                 waiting = [m for m in queue.messages if m.message_id in ids and m.waits_for_retry(self.now_ms)]
                 for message in waiting:
                     message.due_ms = self.now_ms
-                return RetriedNow(len(waiting))
+                return RetriedNow(len(waiting), self.now_ms)
             case DeactivateConsumer():
                 if queue.active == operation.consumer:
                     queue.active_until_ms = min(queue.active_until_ms, self.now_ms)

@@ -8,8 +8,6 @@ from typing import NamedTuple
 
 from yarl import URL
 
-from trimaran.api.push.endpoints import parse_url
-
 
 class Proxy(NamedTuple):
     """A proxy's address, and the headers that authenticate the node to it."""
@@ -31,10 +29,11 @@ def read_proxy(text: str, credentials: Path | None) -> Proxy | None:
     if "@" in text:  # settings are in the arguments of the node's processes, which all users can list
         raise ValueError("--push-proxy must not contain a password: put USER:PASSWORD into --push-proxy-credentials")
     try:
-        url = parse_url(text)
-    except ValueError:
-        url = None
-    if url is None or url.path_qs not in ("", "/"):
+        url = URL(text)
+        is_valid = url.scheme in ("http", "https") and url.host and url.port and url.path_qs in ("", "/")
+    except (ValueError, IndexError):
+        is_valid = False
+    if not is_valid:
         raise ValueError("--push-proxy is not a proxy's URL: expected http(s)://HOST:PORT")
     if credentials is None:
         return Proxy(url, {})
