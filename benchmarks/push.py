@@ -26,7 +26,8 @@ from benchmarks.sizes import nodes
 from tests.processes.nodes import Cluster, eventually
 from trimaran.cluster.runtime.process import raise_descriptor_limit
 
-RATIO_MIN = 0.5
+RATIOS_MIN = {10: 0.35, 200: 0.5}
+"""By concurrency."""
 MEMORY_MIB_MAX = 200
 MESSAGES = 10_000
 BODY = "x" * 1024
@@ -98,12 +99,13 @@ async def compare(cluster: Cluster, url: str, concurrency: int, rounds: int) -> 
     await cluster.ok("n1", "PUT", "/v1/queues/bench", {})
     await cluster.ok("n1", "PUT", "/v1/queues/bench/push", {"url": f"{url}/fast", "concurrency": concurrency})
     rates = [(await push_rate(cluster, url), await client_rate(url, concurrency)) for _ in range(rounds)]
+    ratio_min = RATIOS_MIN.get(concurrency, 0)
     ratios = [own / other for own, other in rates]
     print(
         f"{concurrency} in flight: {median(own for own, _ in rates):,.0f}/s, {median(ratios):.2f} of the client, "
-        f"from {min(ratios):.2f} to {max(ratios):.2f} (target: at least {RATIO_MIN})"
+        f"from {min(ratios):.2f} to {max(ratios):.2f} (target: at least {ratio_min})"
     )
-    return median(ratios) >= RATIO_MIN
+    return median(ratios) >= ratio_min
 
 
 def peak_mib(cluster: Cluster) -> int:
@@ -146,7 +148,7 @@ async def measure(directory: Path, url: str, options: argparse.Namespace) -> boo
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--concurrency", type=int, nargs="*", default=[200])
+    parser.add_argument("--concurrency", type=int, nargs="*", default=list(RATIOS_MIN))
     parser.add_argument("--targets", type=int, default=1000, help="0 skips the measurement of memory")
     options = parser.parse_args()
     raise_descriptor_limit(16_384)

@@ -260,7 +260,9 @@ class ReplicaProcess:
         await stopped.wait()
         await self._hand_over()
         if not self._assignment.is_retired:
-            await self._gateways.wait_for_local_gateways()  # the supervisor's timeout bounds this wait
+            drained = loop.create_task(self._gateways.wait_for_local_gateways())  # the supervisor's timeout bounds this
+            while not (await asyncio.wait([drained], timeout=HANDOVER_TIMEOUT_S))[0]:
+                await self._hand_over()  # a draining pusher takes no messages, so its node must not lead
         await self._hand_over()  # in case this replica was elected again in the meantime
         self._closed = True
         if tls_watcher is not None:

@@ -108,6 +108,8 @@ END_LEASES_LEVEL = 10
 """The leases of a lost consumer end only if they have not changed since they were found (`EndLeases`)."""
 ORIGINS_LEVEL = 10
 """A message that is moved keeps its origin (`storage.work.origins`)."""
+SNS_ENDPOINTS_LEVEL = 10
+"""An HTTP subscription has a token for its `UnsubscribeURL`, and may spell `backoffFunction` in capitals."""
 RETRY_NOW_LEVEL = 10
 """The delay of messages that wait for a retry can be ended (`storage.rules.retries`)."""
 

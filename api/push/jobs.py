@@ -48,12 +48,13 @@ class Job(msgspec.Struct, eq=False):
     leased_s: float
     """When its receive or its latest extension was submitted."""
     size: int = 0
+    started_s: float = 0.0
     task: asyncio.Task[None] | None = None
 
     @property
-    def key(self) -> tuple[str, str]:
+    def key(self) -> tuple[str, int, str]:
         """Equal for all deliveries of one message to one URL."""
-        return self.destination.endpoint.url, self.message.uuid
+        return self.destination.endpoint.url, self.message.id, self.message.uuid
 
 
 class Jobs:
@@ -78,7 +79,7 @@ class Jobs:
         self.set_aside = SetAside()
         self.request_s = PREFETCH_WAIT_S
         """The duration of recent requests. It follows a rise at once, and a fall slowly."""
-        self._running: dict[tuple[str, str], Job] = {}
+        self._running: dict[tuple[str, int, str], Job] = {}
         self._waiting = deque[Job]()
         self._in_flight = Counter[str]()
         """By URL, so that the hanging requests to a replaced one do not delay its successor."""
@@ -133,7 +134,8 @@ class Jobs:
         return self._in_flight[job.target.url] < job.target.record.settings.concurrency
 
     def _start(self, job: Job) -> None:
-        job.target.window.start(time.monotonic())
+        job.started_s = time.monotonic()
+        job.target.window.start(job.started_s)
         self._in_flight[job.target.url] += 1
         self._running[job.key] = job
         job.task = self._tasks.create_task(self._deliver(job))
@@ -254,6 +256,9 @@ class Jobs:
 
     async def _bring_forward(self, target: Target, now_s: float) -> None:
         self.set_aside.prune(now_s, SET_ASIDE_MAX // max(20, len(target.outages)))
+        for job in self._running.values():
+            if job.message.id in self.set_aside:
+                self.set_aside.note_running(job.message.id, now_s - job.started_s)
         # A message that is tried early must not take the slot of one that has not been tried.
         is_full = target.window.is_in_outage and self.held(target) >= target.record.settings.concurrency
         is_trying = any(job.message.id in self.set_aside for job in self._running.values())

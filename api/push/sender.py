@@ -133,7 +133,9 @@ class Sender:
             result = result_of(response.status, response.headers.get("Retry-After", ""), time.time())
             if self._proxy is not None and response.status == 407:
                 return _refused_by_proxy(response.status)
-            excerpt_bytes = 0 if result.kind is Kind.DELIVERED else self._excerpt_bytes
+            # A proxy's own error page can quote the request, with the node's credentials for that proxy.
+            is_hidden = result.kind is Kind.DELIVERED or "proxy-authorization" in headers
+            excerpt_bytes = 0 if is_hidden else self._excerpt_bytes
             if response.content.is_eof() and not excerpt_bytes:
                 return result
             excerpt, is_broken = await self._read_body(response.content, excerpt_bytes)

@@ -55,15 +55,14 @@ class Settler:
 
     async def extend(self, leases: list[tuple[int, int]]) -> bool:
         """Extend leases, given as (message id, token). Return whether the cluster has responded."""
-        operations = [Extend(self._queue, _claims(batch), LEASE_MS) for batch in _batches(sorted(leases))]
+        operations = [Extend(self._queue, _claims(batch), LEASE_MS, late=True) for batch in _batches(sorted(leases))]
         return all(await asyncio.gather(*map(self._submit, operations)))
 
     async def retry_now(self, message_ids: list[int]) -> bool:
         """End the delays of messages, if the cluster's level allows that. Return whether it has responded."""
-        for batch in _batches(message_ids) if self._context.level >= RETRY_NOW_LEVEL else ():
-            if not await self._submit(RetryNow(self._queue, [(each, 1) for each in batch])):
-                return False
-        return True
+        batches = _batches(message_ids) if self._context.level >= RETRY_NOW_LEVEL else ()
+        operations = [RetryNow(self._queue, [(each, 1) for each in batch]) for batch in batches]
+        return all(await asyncio.gather(*map(self._submit, operations)))
 
     async def _submit_acks(self) -> None:
         while self._acks:

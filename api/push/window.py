@@ -29,9 +29,9 @@ CHARGE_INTERVAL_S = (0.5, 60.0)
 """In an outage, one failure uses an attempt in each interval. The interval is the outage's age, within these limits."""
 PACE_S = (0.001, 0.5)
 """The shortest and the longest gap that responses with the status 429 cause."""
-PACE_GROWTH = 1.4
+PACE_GROWTH = 1.5
 PACE_RECOVERY = 1.09
-"""A 429 multiplies that gap, and a success divides it. It settles where a fifth of the requests get a 429."""
+"""A 429 multiplies that gap, and each start divides it. It settles where a fifth of the requests get a 429."""
 BURST_S = 0.02
 """Starts that were not used within this time may be made up for together, so that a receive can take several."""
 
@@ -91,11 +91,13 @@ class Window:
         return "throttled" if now_s < self.paused_until_s else "active"
 
     def start(self, now_s: float) -> None:
-        """Record the start of a request. The window of an outage doubles until the next failure."""
+        """Record the start of a request. Each start widens the window, so that a long request need not end for that."""
         if self.gap_s:
             self._after_start_s = max(self._after_start_s, now_s - BURST_S) + self.gap_s
         if self.is_in_outage:
             self._outage_gap_s = max(self._outage_gap_s / 2, OUTAGE_GAP_S[0])
+        elif self._pace_s:
+            self._pace_s = 0.0 if self._pace_s <= PACE_S[0] else self._pace_s / PACE_RECOVERY
 
     def record(self, result: Result, message_id: int, now_s: float, *, is_repeat: bool) -> bool:
         """Record the result of a request, and return whether it uses an attempt of its message.
@@ -120,7 +122,9 @@ class Window:
             return True
         if self._outage_began_s is not None:
             return self._record_in_outage(kind, now_s - self._outage_began_s, now_s, is_repeat=is_repeat)
-        if result.status == 429 and not is_repeat:
+        if result.status == 429 and is_repeat:  # only undo the effect of its start
+            self._pace_s = min(PACE_RECOVERY * self._pace_s, PACE_S[1])
+        elif result.status == 429:
             self._pace_s = _within(PACE_GROWTH * max(self._pace_s, PACE_S[0]), PACE_S)
         # Failures that the message may have caused count once for each message. That includes 502, which a proxy also
         # sends when a single message crashes the application.
@@ -132,8 +136,6 @@ class Window:
 
     def _widen(self, now_s: float) -> None:
         self._suspects.clear()
-        if self._pace_s:
-            self._pace_s = 0.0 if self._pace_s <= PACE_S[0] else self._pace_s / PACE_RECOVERY
         if self.is_in_outage:
             self._outages.discard(self)
             self._outage_began_s = None

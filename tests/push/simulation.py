@@ -51,12 +51,21 @@ class Network:
         self.handlers, self.requests = {}, defaultdict(list)
         self.delivered_s = defaultdict(dict)
         self.in_flight, self.in_flight_max = Counter(), Counter()
-        self._rng = rng
+        self._ended_s, self._rng = {}, rng
+
+    def overlaps(self, queue, request):
+        """Whether a request started during an earlier one whose body has the same first word, which is its group."""
+        return any(
+            other.body.split()[0] == request.body.split()[0]
+            and other.started_s < request.started_s < self._ended_s[other]
+            for other in self.requests[queue]
+        )
 
     async def post(self, destination, headers, body, timeout_s):
         queue, loop = headers["trimaran-queue"], asyncio.get_running_loop()
         request = Request(body.decode(), headers["webhook-id"], int(headers["trimaran-attempt"]), loop.time())
         self.requests[queue].append(request)
+        self._ended_s[request] = request.started_s + timeout_s  # the handler of a request that is cut off goes on
         self.in_flight[queue] += 1
         self.in_flight_max[queue] = max(self.in_flight_max[queue], self.in_flight[queue])
         try:
@@ -68,6 +77,7 @@ class Network:
             return Result(Kind.FAILED, "no response")
         finally:
             self.in_flight[queue] -= 1
+        self._ended_s[request] = loop.time()
         if status == 200:
             self.delivered_s[queue].setdefault(request.body, loop.time())
         return Result(Kind.UNREACHABLE, status) if status == NO_CONNECTION else result_of(status, "", 0)

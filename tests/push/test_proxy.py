@@ -6,6 +6,7 @@ import ssl
 from contextlib import asynccontextmanager
 
 import pytest
+from aiohttp import web
 from yarl import URL
 
 from tests.api.keys import basic
@@ -57,6 +58,14 @@ async def test_plain_request_goes_to_the_proxy_with_its_credentials(hook, creden
     }
 
 
+async def test_error_page_of_a_proxy_that_has_credentials_is_not_shown(hook, credentials):
+    hook.respond = lambda _, request: web.Response(status=403, text=str(request.headers))
+    results = [
+        await post(hook.url, proxy=read_proxy(hook.url, each), excerpt_bytes=999) for each in (None, credentials)
+    ]
+    assert [bool(each.excerpt) for each in results] == [True, False]
+
+
 async def test_https_is_verified_through_a_tunnel_and_the_endpoint_sees_no_proxy_credentials(
     tmp_path, credentials, monkeypatch
 ):
@@ -98,7 +107,7 @@ async def test_addresses_are_checked_before_the_proxy_is_asked(names, url, allow
     assert (result.kind, result.reason, len(heads)) == ((Kind.BLOCKED, refusal.value, 0) if refusal else by_proxy)
 
 
-async def test_failures_of_the_proxy_are_named_and_use_no_attempts_in_an_outage(hook):
+async def test_failures_of_the_proxy_are_named_and_count_as_no_connection(hook):
     hook.respond = lambda *_: 407
     assert (await post(hook.url, proxy=read_proxy(hook.url, None))).kind is Kind.UNREACHABLE
     with socket.socket() as unused:

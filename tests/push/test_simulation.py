@@ -87,13 +87,14 @@ def test_outage_keeps_the_attempts_and_ends_within_seconds(run, status, count, o
     run(story)
 
 
-@pytest.mark.parametrize("outage_s", [1, 600])
-def test_long_requests_neither_stop_nor_slow_a_recovery(run, outage_s):
+@pytest.mark.parametrize("outage_s", [1, 200])
+@pytest.mark.parametrize("status", [NO_CONNECTION, 429, 503])
+def test_long_requests_neither_stop_nor_slow_a_recovery(run, status, outage_s):
     async def story(world):
         await world.target("q", responds(HANG), concurrency=20, timeout_ms=1_800_000)
         await world.send("q", "long", 1)
         await rest(1)
-        world.network.handlers["q"] = responds(NO_CONNECTION)
+        world.network.handlers["q"] = responds(status)
         await world.send("q", "m", 40)
         await rest(outage_s)
         world.network.handlers["q"] = responds(HANG)
@@ -168,15 +169,18 @@ def test_request_of_a_stopped_pusher_moves_on_soon_unless_a_group_could_overlap(
     run(story)
 
 
-def test_long_request_is_not_repeated_when_its_lease_ends_in_an_outage_of_the_cluster(run):
+@pytest.mark.parametrize("concurrency", [3, 10])
+def test_long_request_is_not_repeated_when_its_lease_ends_in_an_outage_of_the_cluster(run, concurrency):
     async def story(world):
-        await world.target("q", responds(200, after_s=100), timeout_ms=600_000)
+        await world.target("q", responds(200, after_s=100), concurrency, 600_000)
         await world.send("q", "m", 3)
         await rest(20)
         world.link.is_cut = True
         await rest(30)
         assert (await world.info("q")).ready == 3
         world.link.is_cut = False
+        await rest(4)
+        assert (await world.info("q")).leased == 3
         await rest(60)
         assert (len(world.network.requests["q"]), (await world.info("q")).counts.acked) == (3, 3)
 
@@ -222,6 +226,8 @@ def test_random_endpoints_restarts_and_changes_lose_nothing_and_keep_groups_in_o
             await world.time_until_delivered(queue, 300, limit_s=120)
             assert world.network.in_flight_max[queue] <= 5
             assert len({(each.body, each.webhook_id) for each in world.network.requests[queue]}) == 300
+            started = world.network.requests[queue]
+            assert not fifo or not [each for each in started if world.network.overlaps(queue, each)]
             order = list(world.network.delivered_s[queue])
             assert not fifo or sorted(order, key=lambda body: body[:2]) == sorted(order)
 

@@ -1,6 +1,7 @@
 """What support staff do with pushed messages: find them by id, read failed responses, and retry them."""
 
 import asyncio
+import base64
 
 import pytest
 from aiohttp import web
@@ -9,7 +10,9 @@ from tests.api.keys import basic
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
 from trimaran import AsyncClient
+from trimaran.api.push.failed_responses import PREFIX
 from trimaran.cli.main import run
+from trimaran.storage.records import decode_note
 
 HOUR = {"kind": "fixed", "base_ms": 3_600_000}
 MARKUP = "<marquee>\x1b[31mhush"
@@ -87,6 +90,9 @@ async def test_failed_response_is_shown_only_if_allowed_and_stays_encrypted_text
     assert (await node.ok("GET", history)).get("failed_response", {}).get("body") == shown
     assert (await node.ok("POST", "/v1/queues/jobs/push/test", {})).get("response") == shown
     assert "note" not in await node.ok("GET", "/v1/queues/jobs/await?message_id=1")
+    assert (await node.ok("GET", history.replace("jobs", "dead"))).get("failed_response", {}).get("body") == shown
+    notes = [decode_note(record).text for _, record in node.shard._store.scan(b"N")]
+    assert [b"hush" in base64.b64decode(each.removeprefix(PREFIX)) for each in notes] == [False] * bool(shown)
     assert "hush" not in str(list(node.shard._store.scan(b"")))
     visitor = Visitor(node)
     trial = await visitor.send("/queues/jobs/push", (await visitor.get("/queues/jobs/push")).form(do="test"))

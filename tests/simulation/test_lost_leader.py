@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -43,3 +44,15 @@ def test_one_follower_that_cannot_reach_the_leader_causes_no_election(cluster: M
     cluster.run_for(2.0)
     assert sum(LEADER_UNREACHABLE in line for line in cluster.said) == 1
     assert cluster.oracle.totals["elections"] == 1
+
+
+def test_replica_that_is_elected_while_its_node_drains_hands_over_again(cluster: ManualCluster) -> None:
+    draining = cluster.world.leader()
+    draining.shard.dispatch(draining.shard.signals[signal.SIGTERM])  # its gateway stays connected
+    cluster.run_for(0.5)
+    successor = cluster.world.leader()
+    successor.shard.dispatch(successor.replica.engine.transfer, draining.name)
+    cluster.run_for(0.2)
+    assert cluster.world.leader() is draining
+    cluster.run_for(1.5)
+    assert (cluster.world.leader() is draining, draining.is_up) == (False, True)

@@ -54,7 +54,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.work.history import EVENTS, QUEUE_EVENTS
+from trimaran.storage.work.history import ARRIVED, EVENTS, QUEUE_EVENTS
 
 
 class PageOut(TypedDict):
@@ -209,7 +209,8 @@ async def get_message_history(request: web.Request) -> web.Response:
     if history.final_state is not None:
         out.fate = final_state_out(redact(history.final_state, request[GRANT]))
     out.webhook_id = await webhook_id_of(request, operation.queue, message_id) or UNSET
-    out.failed_response = await failed_response_of(request, operation.queue, message_id) or UNSET
+    sources = [(event.who, event.message_id) for event in history.events if event.what == ARRIVED]
+    out.failed_response = await failed_response_of(request, [(operation.queue, message_id), *sources]) or UNSET
     return respond(request, out, headers=headers)
 
 

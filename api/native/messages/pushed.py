@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Annotated
 
 import msgspec
@@ -54,16 +55,18 @@ async def webhook_id_of(request: web.Request, queue: str, message_id: int) -> st
     return "" if origin is None else ids.of_origin(origin, 0)
 
 
-async def failed_response_of(request: web.Request, queue: str, message_id: int) -> FailedResponseOut | None:
-    """Return the message's last failed response, if the operator and the request's key allow that."""
-    if not (request.config_dict[SETTINGS].push_response_bytes and request[GRANT].allows(Need(Right.MANAGE, queue))):
-        return None
-    try:
-        note = (await submit(request, AwaitCompletion(queue, message_id), is_counted=True)).outcome.note
-    except (ClusterError, Problem):
-        return None
-    found = open_response(request.config_dict[CONTEXT].seal_file, queue, message_id, note or "")
-    return None if found is None else FailedResponseOut(timestamp(found.at_ms), found.status, found.body)
+async def failed_response_of(request: web.Request, places: list[tuple[str, int]]) -> FailedResponseOut | None:
+    """Return a message's last failed response, if the operator and the request's key allow that.
+
+    `places` has the message's queue and id, and for a dead letter then those in its source queue.
+    """
+    for queue, message_id in places if request.config_dict[SETTINGS].push_response_bytes else ():
+        if request[GRANT].allows(Need(Right.MANAGE, queue)):
+            with suppress(ClusterError, Problem):
+                note = (await submit(request, AwaitCompletion(queue, message_id), is_counted=True)).outcome.note
+                if found := open_response(request.config_dict[CONTEXT].seal_file, queue, message_id, note or ""):
+                    return FailedResponseOut(timestamp(found.at_ms), found.status, found.body)
+    return None
 
 
 async def find_by_webhook_id(request: web.Request, queue: str, webhook_id: str, pages_max: int) -> FoundMessage | None:
