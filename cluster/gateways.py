@@ -383,8 +383,14 @@ class Gateways:
                 blank_peers=sorted(each.name for each in hellos if each.blank),
                 initialized_peers=sorted(each.name for each in hellos if each.initialized),
             )
+        is_stopping = self._local_gone is not None
         return msgspec.structs.replace(
-            report, has_quorum=has_quorum, serving=serving, trouble=trouble, checks=self._checks
+            report,
+            has_quorum=has_quorum,
+            serving=serving,
+            trouble=trouble,
+            checks=self._checks,
+            is_stopping=is_stopping,
         )
 
     def _with_members(self, report: Report) -> Report:

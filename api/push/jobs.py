@@ -208,10 +208,11 @@ class Jobs:
         message = job.message
         now_s = time.monotonic()
         self.request_s = max(now_s - started_s, 0.9 * self.request_s, 1e-4)
+        result = target.window.attribute(result, message.id)
         is_repeat = message.delivery.attempt > 1 or message.id in self.set_aside
         is_attempt = target.window.record(result, message.id, now_s, is_repeat=is_repeat)
         is_last = is_attempt and 0 < target.info.attempts_max <= message.delivery.attempt
-        is_in_outage = target.window.is_in_outage
+        is_in_outage = target.window.is_in_outage and result.kind is not Kind.REJECTED
         if is_last or not is_in_outage:
             self.set_aside.remove(message.id, has_succeeded=result.kind is Kind.DELIVERED)
         if result.kind is Kind.DELIVERED:

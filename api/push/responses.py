@@ -49,6 +49,8 @@ class Result(msgspec.Struct, frozen=True):
     """The start of a failed response's body, if the operator allows that."""
 
 
+OVERLOAD_STATUSES = (429, 503)
+"""The rate limits of nginx respond with 503 by default."""
 _KINDS = {
     **dict.fromkeys(range(200, 300), Kind.DELIVERED),
     **dict.fromkeys((400, 409, 413, 422), Kind.REJECTED),
@@ -66,7 +68,8 @@ def result_of(status: int, retry_after: str, now_s: float) -> Result:
         reason += ": redirects are not followed"
     kind = _KINDS.get(status, Kind.FAILED)
     wait_ms = _wait_ms(retry_after.strip(), now_s) if retry_after and kind not in (Kind.DELIVERED, Kind.GONE) else 0
-    return Result(kind, reason, status, wait_ms) if status in (429, 503) else Result(kind, reason, status, 0, wait_ms)
+    is_pause = status in OVERLOAD_STATUSES
+    return Result(kind, reason, status, pause_ms=wait_ms * is_pause, delay_ms=wait_ms * (not is_pause))
 
 
 def _wait_ms(retry_after: str, now_s: float) -> int:

@@ -135,7 +135,8 @@ class Sender:
                 return _refused_by_proxy(response.status)
             # A proxy's own error page can quote the request, with the node's credentials for that proxy.
             is_hidden = result.kind is Kind.DELIVERED or "proxy-authorization" in headers
-            excerpt_bytes = 0 if is_hidden else self._excerpt_bytes
+            is_compressed = response.headers.get("Content-Encoding", "identity") != "identity"
+            excerpt_bytes = 0 if is_hidden or is_compressed else self._excerpt_bytes
             if response.content.is_eof() and not excerpt_bytes:
                 return result
             excerpt, is_broken = await self._read_body(response.content, excerpt_bytes)
@@ -194,7 +195,7 @@ def _is_about(error: Exception, url: URL) -> bool:
 
 
 def _refused_by_proxy(status: int) -> Result:
-    return Result(Kind.UNREACHABLE, f"the proxy has refused the request: {result_of(status, '', 0).reason}")
+    return Result(Kind.UNREACHABLE, f"the proxy has not passed the request on: {result_of(status, '', 0).reason}")
 
 
 def _result_of_error(error: Exception, timeout_s: float) -> Result:

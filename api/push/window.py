@@ -14,9 +14,12 @@ from __future__ import annotations
 import math
 from collections.abc import MutableSet
 
-from trimaran.api.push.responses import Kind, Result
+from msgspec.structs import replace
+
+from trimaran.api.push.responses import OVERLOAD_STATUSES, Kind, Result
 from trimaran.storage.limits import PUSH_CONCURRENCY_MAX, PUSH_PAUSE_MS_MAX
 from trimaran.storage.records.push import Health, TargetState
+from trimaran.storage.settings import SECOND_MS
 
 FAILURES_MIN = 5
 OUTAGE_GAP_S = (0.1, 4.0)
@@ -28,10 +31,11 @@ PROBES_PER_S_MAX = 100
 CHARGE_INTERVAL_S = (0.5, 60.0)
 """In an outage, one failure uses an attempt in each interval. The interval is the outage's age, within these limits."""
 PACE_S = (0.001, 0.5)
-"""The shortest and the longest gap that responses with the status 429 cause."""
+"""The shortest and the longest gap that overload causes."""
 PACE_GROWTH = 1.5
 PACE_RECOVERY = 1.09
-"""A 429 multiplies that gap, and each start divides it. It settles where a fifth of the requests get a 429."""
+"""Overload multiplies that gap, and each start divides it. It settles where a fifth of the requests are refused."""
+PAUSING_MESSAGES_MAX = 1000
 BURST_S = 0.02
 """Starts that were not used within this time may be made up for together, so that a receive can take several."""
 
@@ -46,6 +50,9 @@ class Window:
         self._is_gone = health.state == "disabled"
         self._failures = FAILURES_MIN if health.state in ("failing", "probing") else 0
         self._suspects: set[object] = set()
+        self._successes = 0
+        self._pausing: dict[int, int] = {}
+        """The messages whose responses have asked for a pause, each with the number of successes before the first."""
         self._outages = outages
         self._outage_began_s: float | None = None
         self._outage_gap_s = self._pace_s = 0.0
@@ -99,6 +106,20 @@ class Window:
         elif self._pace_s:
             self._pace_s = 0.0 if self._pace_s <= PACE_S[0] else self._pace_s / PACE_RECOVERY
 
+    def attribute(self, result: Result, message_id: int) -> Result:
+        """Return the result to record. A message that keeps getting Retry-After while others succeed waits alone."""
+        if not result.pause_ms:
+            self._pausing.pop(message_id, None)
+            return result
+        if len(self._pausing) >= PAUSING_MESSAGES_MAX:
+            self._pausing.clear()
+        if message_id not in self._pausing:
+            self._pausing[message_id] = self._successes
+            return result
+        if self._successes > self._pausing[message_id]:
+            return replace(result, pause_ms=0, delay_ms=result.pause_ms)
+        return replace(result, delay_ms=result.pause_ms + SECOND_MS)  # so that other messages come first
+
     def record(self, result: Result, message_id: int, now_s: float, *, is_repeat: bool) -> bool:
         """Record the result of a request, and return whether it uses an attempt of its message.
 
@@ -117,14 +138,15 @@ class Window:
         if kind is Kind.GONE:
             self._is_gone = True
             return False
-        if kind in (Kind.DELIVERED, Kind.REJECTED):
+        if kind is Kind.DELIVERED:
             self._widen(now_s)
+        if kind in (Kind.DELIVERED, Kind.REJECTED):  # an endpoint can reject bad messages while it fails all others
             return True
         if self._outage_began_s is not None:
             return self._record_in_outage(kind, now_s - self._outage_began_s, now_s, is_repeat=is_repeat)
-        if result.status == 429 and is_repeat:  # only undo the effect of its start
+        if result.status in OVERLOAD_STATUSES and is_repeat:  # only undo the effect of its start
             self._pace_s = min(PACE_RECOVERY * self._pace_s, PACE_S[1])
-        elif result.status == 429:
+        elif result.status in OVERLOAD_STATUSES:
             self._pace_s = _within(PACE_GROWTH * max(self._pace_s, PACE_S[0]), PACE_S)
         # Failures that the message may have caused count once for each message. That includes 502, which a proxy also
         # sends when a single message crashes the application.
@@ -136,6 +158,7 @@ class Window:
 
     def _widen(self, now_s: float) -> None:
         self._suspects.clear()
+        self._successes += 1
         if self.is_in_outage:
             self._outages.discard(self)
             self._outage_began_s = None

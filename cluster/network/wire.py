@@ -138,6 +138,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
 
     seal_fingerprint: identifies its seal key; empty if it has none. trouble: why the node is not ready, or None.
     push_allow: its setting of that name, normalized. http_port: its port for clients, which pushers refuse to call.
+    push_options: its other push settings that all nodes should share; empty if they have their defaults.
     """
 
     seal_fingerprint: bytes = b""
@@ -146,6 +147,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     storage_keys: NodeKeys | None = None
     push_allow: str = ""
     http_port: int = 0
+    push_options: str = ""
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]
@@ -189,6 +191,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     cannot connect between a blank node and any other, so they learn of each other only from these.
     clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it lastingly differs.
     slow_sync_ms: while its disk is slow, the least that each of its latest syncs has taken.
+    is_stopping: whether it only waits for its node's gateways and pusher to finish.
     """
 
     node: str
@@ -221,6 +224,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     clock_mismatch: ClockMismatch | None = None
     clock_skews_s: dict[str, int] = {}
     slow_sync_ms: int = 0
+    is_stopping: bool = False
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):

@@ -93,10 +93,14 @@ class Upkeep:
         for shard, client in self._router.data_shards.items():
             if (report := client.leader_report()) is not None:
                 leaders[shard] = report.node
+                stopping = {node for node, each in client.reports_by_node().items() if each.is_stopping}
                 candidates[shard] = [
                     name
                     for name, each in client.replica_statuses().items()
-                    if each.reachable and each.role == "voter" and each.trouble is None
+                    if each.reachable
+                    and each.role == "voter"
+                    and each.trouble is None
+                    and node_of(name) not in stopping
                 ]
         if (directory := self._router.shard_0.leader_report()) is not None:
             # The leader of shard 0 is never moved, but counts as load, because its node also runs the controller.

@@ -44,7 +44,7 @@ class Request(NamedTuple):
 
 
 class Network:
-    """Takes the place of a `Sender`. A handler returns a status, `NO_CONNECTION` or `HANG`, and may take time."""
+    """Takes the place of a `Sender`. A handler returns a status, (status, Retry-After), `NO_CONNECTION` or `HANG`."""
 
     def __init__(self, rng):
         self.own_ports = SimpleNamespace(refresh=lambda: asyncio.sleep(0))
@@ -78,9 +78,10 @@ class Network:
         finally:
             self.in_flight[queue] -= 1
         self._ended_s[request] = loop.time()
+        status, retry_after = status if isinstance(status, tuple) else (status, "")
         if status == 200:
             self.delivered_s[queue].setdefault(request.body, loop.time())
-        return Result(Kind.UNREACHABLE, status) if status == NO_CONNECTION else result_of(status, "", 0)
+        return Result(Kind.UNREACHABLE, status) if status == NO_CONNECTION else result_of(status, retry_after, 0)
 
 
 class _Link:

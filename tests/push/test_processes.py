@@ -162,10 +162,11 @@ async def test_own_ports_are_refused_and_different_allow_lists_are_reported(tmp_
         return "own ports" in str(await cluster.call("n1", "PUT", "/v1/queues/jobs/push", {"url": url}))
 
     cluster = Cluster(tmp_path, extra=LONG_TIMEOUTS)
-    cluster.nodes["n1"].argv += ALLOW
+    cluster.nodes["n1"].argv += (*ALLOW, "--push-response-bytes", "100")
     async with cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})
         await eventually(partial(reports, "push-allow-differs"), "the difference is reported")
+        assert await reports("push-options-differ")
         await cluster.ok("n1", "PUT", "/v1/queues/jobs/push", {"url": hook.url})
         await eventually(partial(reports, "Push is off on n2, n3"), "the nodes are named")
         for each in cluster.nodes.values():

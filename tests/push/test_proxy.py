@@ -103,7 +103,7 @@ async def test_addresses_are_checked_before_the_proxy_is_asked(names, url, allow
 
     async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
         result = await post(url, allow, proxy=Proxy(URL(url_of(server)), {}))
-    by_proxy = (Kind.UNREACHABLE, "the proxy has refused the request: HTTP 403 Forbidden", 1)
+    by_proxy = (Kind.UNREACHABLE, "the proxy has not passed the request on: HTTP 403 Forbidden", 1)
     assert (result.kind, result.reason, len(heads)) == ((Kind.BLOCKED, refusal.value, 0) if refusal else by_proxy)
 
 

@@ -104,15 +104,15 @@ def test_long_requests_neither_stop_nor_slow_a_recovery(run, status, outage_s):
     run(story)
 
 
-@pytest.mark.parametrize("per_s", [5, 20, 200])
-def test_rate_adapts_to_an_endpoint_that_responds_429(run, per_s):
+@pytest.mark.parametrize(("per_s", "status"), [(5, 429), (20, 503), (200, 429)])
+def test_rate_adapts_to_an_endpoint_with_a_rate_limit(run, per_s, status):
     async def story(world):
         free_s = 0
 
         async def limited(_):
             nonlocal free_s
             if world.now_s < free_s:
-                return 429
+                return status
             free_s = max(free_s, world.now_s - 0.02) + 1 / per_s
             return 200
 
@@ -120,6 +120,33 @@ def test_rate_adapts_to_an_endpoint_that_responds_429(run, per_s):
         await world.send("q", "m", 600)
         assert await world.time_until_delivered("q", 600) < 2 * 600 / per_s + 2
         assert len(world.network.requests["q"]) < 1.5 * 600
+
+    run(story)
+
+
+@pytest.mark.parametrize("concurrency", [1, 10])
+def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(run, concurrency):
+    async def story(world):
+        await world.target("q", fails_bad((503, "20")), concurrency, attempts_max=3)
+        await world.send("q", "bad", 1)
+        await world.send("q", "good", 500)
+        assert await world.time_until_delivered("q", 500) < 50
+        await rest(100)
+        assert (await world.info("q")).dead == 1
+
+    run(story)
+
+
+def test_rejected_messages_do_not_end_an_outage(run):
+    async def validates_only(body):
+        return 422 if body.endswith("0") else 500
+
+    async def story(world):
+        await world.target("q", validates_only, attempts_max=3)
+        await world.send("q", "m", 200)
+        await rest(60)
+        valid = {each.body: each.attempt - 1 for each in world.network.requests["q"] if not each.body.endswith("0")}
+        assert (len(valid), sum(valid.values()) <= 13) == (180, True)
 
     run(story)
 

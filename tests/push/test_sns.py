@@ -316,7 +316,7 @@ async def test_retries_follow_the_policy_of_the_topic_and_an_invalid_one_is_reje
 
     _, queue = await confirmed(node, hook)
     await set_policy(numRetries=3, minDelayTarget=100, maxDelayTarget=900, backoffFunction="LINEAR")
-    for invalid in ({"minDelayTarget": 30}, {"backoffFunction": "cubic"}):
+    for invalid in ({"minDelayTarget": 30}, {"backoffFunction": "cubic"}, {"numRetry": 9}):
         with pytest.raises(RefusedError, match=r"DeliveryPolicy: .* must be"):
             await set_policy(**invalid)
     hook.respond = lambda *_: 500

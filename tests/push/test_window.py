@@ -61,7 +61,7 @@ def test_outage_uses_few_attempts_and_is_probed_at_most_four_seconds_apart(windo
     gap_s = times[-1] - times[-2]
     assert (used, window.state(600), gap_s) == (attempts, "probing", pytest.approx(0.6 if status else 4, rel=0.01))
     record(window, 200, now_s=601)
-    assert (window.state(601), window.reason, window.gap_s > 0) == ("active", "", status == 429)
+    assert (window.state(601), window.reason, window.gap_s > 0) == ("active", "", status in (429, 503))
     assert window.allowed(602) > 1
 
 

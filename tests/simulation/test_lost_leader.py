@@ -49,8 +49,10 @@ def test_one_follower_that_cannot_reach_the_leader_causes_no_election(cluster: M
 def test_replica_that_is_elected_while_its_node_drains_hands_over_again(cluster: ManualCluster) -> None:
     draining = cluster.world.leader()
     draining.shard.dispatch(draining.shard.signals[signal.SIGTERM])  # its gateway stays connected
-    cluster.run_for(0.5)
+    cluster.run_for(0.1)
     successor = cluster.world.leader()
+    cluster.run_for(1.0)
+    assert [name for name, each in successor.client.reports_by_node().items() if each.is_stopping] == [draining.name]
     successor.shard.dispatch(successor.replica.engine.transfer, draining.name)
     cluster.run_for(0.2)
     assert cluster.world.leader() is draining

@@ -62,8 +62,13 @@ class SelfChecker:
             else:
                 _log.error("wrong seal key: not ready", cause=checks.trouble, remedy=checks.notices[0].remedy)
         notices = [*checks.notices, *self._reset.notices(self._config.node)]
+        config = self._config
+        options = (config.push_proxy, config.push_response_bytes)
         checks = msgspec.structs.replace(
-            checks, push_allow=self._config.push_allow, http_port=Address.parse(self._config.http).port
+            checks,
+            push_allow=config.push_allow,
+            http_port=Address.parse(config.http).port,
+            push_options=str(options) if any(options) else "",
         )
         client.publish_self_checks(msgspec.structs.replace(checks, notices=notices, storage_keys=storage_keys))
 

@@ -13,6 +13,8 @@ from trimaran.storage.settings import RATE_LIMITS, SECOND_MS, Backoff, Rate
 POLICY_CHARACTERS_MAX = 4096
 _Delay = Annotated[int, msgspec.Meta(ge=1, le=3600)]
 _Retries = Annotated[int, msgspec.Meta(ge=0, le=100)]
+_WITHOUT_EFFECT = {"defaultSicklyRetryPolicy", "guaranteed", "lambda", "sqs"}
+"""Members of a topic's policy that tools for AWS send."""
 _CURVES: dict[str, Callable[[int, int, int, int], float]] = {
     "arithmetic": lambda low, high, step, steps: low + (high - low) * step * (step + 1) / (steps * (steps + 1)),
     "exponential": lambda low, high, step, _: min(low << step, high),
@@ -105,10 +107,18 @@ class EffectivePolicy(_Document, frozen=True):
 
 def check_topic_policy(text: str) -> None:
     """Raise `ValueError` unless a topic's policy would have its effect."""
-    _defaults(text)
+    topic_defaults(text)
+    document = msgspec.json.decode(text or "{}")
+    http = document.get("http", {})
+    parts = [(document, _TopicPolicy), (http, _Defaults), (http.get("defaultHealthyRetryPolicy") or {}, _RetryPolicy)]
+    for part, kind in parts:
+        known = set(kind.__struct_encode_fields__)
+        if unknown := sorted(part.keys() - known - _WITHOUT_EFFECT):
+            raise ValueError(f"{unknown[0]!r} must be one of {', '.join(sorted(known))}")
 
 
-def _defaults(topic_text: str) -> _Defaults:
+def topic_defaults(topic_text: str) -> _Defaults:
+    """Return the part of a topic's policy that applies to HTTP subscriptions. Raises `ValueError`."""
     try:
         return msgspec.json.decode(topic_text or "{}", type=_TopicPolicy).http
     except RecursionError:
@@ -125,7 +135,7 @@ def effective_policy(own_text: str, topic_text: str = "") -> EffectivePolicy:
     own = msgspec.json.decode(own_text or "{}", type=_SubscriptionPolicy)
     defaults = _Defaults()
     with suppress(ValueError):
-        defaults = _defaults(topic_text)
+        defaults = topic_defaults(topic_text)
     if defaults.disable_subscription_overrides:
         own = _SubscriptionPolicy()
     return EffectivePolicy(

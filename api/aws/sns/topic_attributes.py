@@ -15,7 +15,7 @@ from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Location, is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.checks import check_tags, invalid, is_topic_name, json_object
-from trimaran.api.aws.sns.delivery_policies import check_topic_policy
+from trimaran.api.aws.sns.delivery_policies import check_topic_policy, topic_defaults
 from trimaran.api.aws.sns.permissions import default_policy
 from trimaran.api.aws.sns.unsupported import unsupported_attribute
 from trimaran.storage.operations.topics import TopicInfo
@@ -103,8 +103,11 @@ def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
         raise _invalid_value(name, text, " or ".join(CHOICES[name]))
     if name in _DOCUMENTS and json_object(text) is None:
         raise invalid(f"{name}: failed to parse JSON.")
-    if name == "DeliveryPolicy" and (fault := _delivery_policy_fault(text)):
-        raise invalid(f"{name}: {fault[:200]}")
+    if name == "DeliveryPolicy":
+        try:
+            check_topic_policy(text)
+        except ValueError as error:
+            raise invalid(f"{name}: {str(error)[:300]}") from None
     if name == "ArchivePolicy":
         if json_object(text):
             raise unsupported_attribute(name)
@@ -112,12 +115,13 @@ def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
     return text
 
 
-def _delivery_policy_fault(text: str) -> str:
+def _effective_delivery(policy: str) -> Any:
+    """Return the `EffectiveDeliveryPolicy`. An invalid policy, which earlier releases accepted, has no effect."""
     try:
-        check_topic_policy(text)
-    except ValueError as error:
-        return str(error)
-    return ""
+        topic_defaults(policy)
+    except ValueError:
+        return _DEFAULT_DELIVERY
+    return _merged(_DEFAULT_DELIVERY, json_object(policy))
 
 
 def _invalid_value(name: str, text: str, expected: str) -> AwsError:
@@ -154,8 +158,7 @@ def check_subscription_count(labels: Mapping[str, str], subscriptions: int) -> N
 def attributes_of(topic: TopicInfo, location: Location, pending: int = 0) -> dict[str, str]:
     """Return all attributes of a topic, with ARNs in the client's region and account."""
     arn = location.topic_arn(topic.topic)
-    policy = topic.labels.get("DeliveryPolicy", "")
-    delivery = _merged(_DEFAULT_DELIVERY, None if _delivery_policy_fault(policy) else json_object(policy))
+    delivery = _effective_delivery(topic.labels.get("DeliveryPolicy", ""))
     defaults = {
         "TopicArn": arn,
         "Owner": location.account,

@@ -1,4 +1,4 @@
-"""Finds the problems of HTTP push: failing targets, and nodes whose allow-lists differ."""
+"""Finds the problems of HTTP push: failing targets, and nodes whose settings differ."""
 
 from __future__ import annotations
 
@@ -57,16 +57,23 @@ def _advice(target: PushTarget) -> tuple[str, str]:
             "Its messages are kept. Resume it when the endpoint is back.",
             f"trimaran push resume {name}",
         )
-    remedy = "Fix the cause. The next successful delivery clears this, and trimaran push resume ends the wait for it."
+    remedy = "Fix the cause. The next successful delivery clears this, and trimaran queues retry-now ends the backoffs."
     return remedy, f"trimaran push {'show' if is_sns else 'test'} {name}"
 
 
 def allow_list_problems(router: ShardRouter, *, has_targets: bool) -> Iterator[Finding]:
     """Report settings under which deliveries depend on the node that leads."""
     nodes: dict[str, list[str]] = {}
+    by_options: dict[str, list[str]] = {}
     for name, checks in router.shard_0.self_checks().items():
         if checks is not None and checks.http_port:  # older releases publish neither the port nor the list
             nodes.setdefault(checks.push_allow, []).append(name)
+            by_options.setdefault(checks.push_options, []).append(name)
+    if len(by_options) > 1:
+        groups = "; ".join(", ".join(names) for names in by_options.values())
+        what = f"--push-proxy or --push-response-bytes differs between these groups of nodes: {groups}"
+        remedy = "Give every node the same values, and restart the changed nodes one at a time."
+        yield Finding("push-options-differ", "warning" if has_targets else "note", what, remedy)
     remedy = "Give every node the same --push-allow, and restart the changed nodes one at a time."
     if has_targets and "" in nodes:
         what = f"Push is off on {', '.join(nodes[''])}, and the shards that such a node leads deliver to no push target"

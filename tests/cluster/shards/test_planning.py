@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -17,7 +19,7 @@ from trimaran.cluster.shards.errors import ChangeError
 from trimaran.cluster.shards.families import Family, find_families, group_names
 from trimaran.cluster.shards.patterns import patterns_for
 from trimaran.cluster.shards.requests import Names
-from trimaran.cluster.shards.upkeep import choose_handover
+from trimaran.cluster.shards.upkeep import Upkeep, choose_handover
 from trimaran.storage.operations.shards.operations import NameInfo
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import ShardMap, Task
@@ -217,3 +219,16 @@ def test_handovers_end_when_no_replica_leads_two_fewer_than_its_leader(groups: l
     led = Counter(map(node_of, leaders.values()))
     assert choose_handover(leaders, candidates) is None
     assert all(led[node_of(leaders[shard])] - led[node] < 2 for shard, nodes in enumerate(groups) for node in nodes)
+
+
+@pytest.mark.parametrize(("is_stopping", "expected"), [(False, ["n2"]), (True, [])])
+def test_leaders_are_not_spread_to_a_node_that_is_stopping(is_stopping, expected):
+    requested = []
+    shard = SimpleNamespace(
+        leader_report=lambda: SimpleNamespace(node="n1"),
+        reports_by_node=lambda: {"n2": SimpleNamespace(is_stopping=is_stopping)},
+        replica_statuses=lambda: {"n2": SimpleNamespace(reachable=True, role="voter", trouble=None)},
+        request_handover=requested.append,
+    )
+    Upkeep(Mock(shard_0=shard, data_shards={1: shard}))._spread_leaders()
+    assert requested == expected
