@@ -185,7 +185,8 @@ class Jobs:
             raise
         finally:
             self._in_flight[target.url] -= 1
-            self._running.pop(job.key, None)
+            if self._running.get(job.key) is job:
+                del self._running[job.key]
             self._capacity.release(self.share, 1, job.size)
             self._start_waiting()
             self._end_ticking_if_done()
@@ -208,9 +209,10 @@ class Jobs:
         message = job.message
         now_s = time.monotonic()
         self.request_s = max(now_s - started_s, 0.9 * self.request_s, 1e-4)
+        is_throttled = result.pause_ms > 0  # a rate limit can refuse a good message several times
         result = target.window.attribute(result, message.id)
         is_repeat = message.delivery.attempt > 1 or message.id in self.set_aside
-        is_attempt = target.window.record(result, message.id, now_s, is_repeat=is_repeat)
+        is_attempt = target.window.record(result, message.id, now_s, is_repeat=is_repeat) and not is_throttled
         is_last = is_attempt and 0 < target.info.attempts_max <= message.delivery.attempt
         is_in_outage = target.window.is_in_outage and result.kind is not Kind.REJECTED
         if is_last or not is_in_outage:

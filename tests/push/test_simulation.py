@@ -132,7 +132,7 @@ def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(ru
         await world.send("q", "good", 500)
         assert await world.time_until_delivered("q", 500) < 50
         await rest(100)
-        assert (await world.info("q")).dead == 1
+        assert {each.attempt for each in world.network.requests["q"]} == {1}
 
     run(story)
 
