@@ -23,6 +23,8 @@ DATES = {
     *(f"Schedule.{name}_ms" for name in ("next", "after", "resumed", "skipped", "last", "missed")),
 }
 """Fields that hold calendar time already."""
+FOR_GATEWAYS = {"RetriedNow.now_ms"}
+"""Cluster time that no client sees, because the gateway passes it back to the cluster."""
 
 
 def structs_in(hint):
@@ -40,7 +42,7 @@ def test_every_time_in_an_outcome_is_an_instant_a_date_or_a_duration():
         for name, hint in typing.get_type_hints(kind, include_extras=True).items()
         if name.endswith("_ms") and hint not in (Instant, Since) and name not in DURATIONS
     }
-    assert unconverted == DATES, "give a field that holds cluster time the type Instant"
+    assert unconverted == DATES | FOR_GATEWAYS, "give a field that holds cluster time the type Instant"
 
 
 @pytest.mark.parametrize(
