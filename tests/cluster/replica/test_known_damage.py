@@ -359,7 +359,7 @@ def test_check_that_fails_everywhere_is_reported_until_it_is_fixed_and_causes_no
         break_check(patch)
         restart(cluster)
         scrub(cluster)
-        assert len(findings(cluster)) == len(cluster.names)
+        cluster.run_until(lambda: len(findings(cluster)) == len(cluster.names))  # a repaired replica checks again
         assert max(found for found, _ in damages(cluster).values()) <= 3
         check_no_further_repairs(cluster)
         restart(cluster)
