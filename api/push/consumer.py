@@ -31,7 +31,7 @@ WAIT_MS = 300_000
 RETRY_S = (0.05, 5.0)
 """The first and the longest pause after a receive that has failed or found nothing."""
 REPORT_INTERVAL_S = 1.0
-PREFETCH_RECEIVES = 4
+PREFETCH_RECEIVES = 16
 """The consumer leases ahead as many messages as the endpoint handles while this many receives are committed."""
 PREFETCH_S_MAX = 0.1
 PREFETCH_MAX = 200
