@@ -210,7 +210,7 @@ class Jobs:
         now_s = time.monotonic()
         self.request_s = max(now_s - started_s, 0.9 * self.request_s, 1e-4)
         is_throttled = result.pause_ms > 0  # a rate limit can refuse a good message several times
-        result = target.window.attribute(result, message.id)
+        result = target.window.scope_retry_after(result, message.id)
         is_repeat = message.delivery.attempt > 1 or message.id in self.set_aside
         is_attempt = target.window.record(result, message.id, now_s, is_repeat=is_repeat) and not is_throttled
         is_last = is_attempt and 0 < target.info.attempts_max <= message.delivery.attempt

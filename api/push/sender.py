@@ -113,7 +113,7 @@ class Sender:
             return await self._exchange(url, headers, body, began_s + timeout_s, reuses=False)
         except _ERRORS as error:
             result = _result_of_error(error, timeout_s)
-            is_proxy_down = self._proxy is not None and _is_about(error, self._proxy.url)
+            is_proxy_down = self._proxy is not None and _is_connect_error_of(error, self._proxy.url)
             return replace(result, reason=f"the proxy: {result.reason}") if is_proxy_down else result
 
     async def _exchange(
@@ -190,7 +190,7 @@ class Sender:
         return session
 
 
-def _is_about(error: Exception, url: URL) -> bool:
+def _is_connect_error_of(error: Exception, url: URL) -> bool:
     return isinstance(error, aiohttp.ClientConnectorError) and (error.host, error.port) == (url.raw_host, url.port)
 
 

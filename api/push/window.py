@@ -36,6 +36,7 @@ PACE_GROWTH = 1.5
 PACE_RECOVERY = 1.09
 """Overload multiplies that gap, and each start divides it. It settles where a fifth of the requests are refused."""
 PAUSING_MESSAGES_MAX = 1000
+"""The number of messages for which a window remembers a response with Retry-After."""
 BURST_S = 0.02
 """Starts that were not used within this time may be made up for together, so that a receive can take several."""
 
@@ -106,7 +107,7 @@ class Window:
         elif self._pace_s:
             self._pace_s = 0.0 if self._pace_s <= PACE_S[0] else self._pace_s / PACE_RECOVERY
 
-    def attribute(self, result: Result, message_id: int) -> Result:
+    def scope_retry_after(self, result: Result, message_id: int) -> Result:
         """Return the result to record. A message that keeps getting Retry-After while others succeed waits alone."""
         if not result.pause_ms:
             self._pausing.pop(message_id, None)

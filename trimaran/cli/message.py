@@ -238,8 +238,11 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
         )
     if not response["here"]:
         print_line("it is no longer in the queue")
-    if "message_id" in (fate := response.get("fate") or FinalStateOut(event="")):
-        print_line(f"it was last message {fate['message_id']} of {printable(fate['queue'])}: {fate.get('state', '')}")
+    final = response.get("fate")
+    if final is not None and "message_id" in final:
+        print_line(
+            f"it moved to {printable(final['queue'])} as message {final['message_id']}: {final.get('state', '')}"
+        )
     return Exit.DONE
 
 

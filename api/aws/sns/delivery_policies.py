@@ -36,7 +36,7 @@ class _RetryPolicy(_Document, frozen=True):
     num_no_delay_retries: _Retries | None = 0
     num_min_delay_retries: _Retries | None = 0
     backoff_function: str | None = "linear"
-    """In any case, because the AWS CDK writes it in capitals."""
+    """Case-insensitive, because the AWS CDK writes it in capitals."""
 
     def __post_init__(self) -> None:
         if self.min_delay_target > self.max_delay_target:
