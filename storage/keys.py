@@ -32,6 +32,7 @@ QUOTAS_VERSION_KEY = b"Vq"
 PUSH_VERSION_KEY = b"Vg"
 PUSH_TARGETS = b"Vh"
 ORIGINS = b"Vo"
+OWNERS = b"Vw"
 SIGNING_KEY = b"S"
 SEALED_SIGNING_KEYS = b"Ss"
 LINKS = b"J"
@@ -157,6 +158,11 @@ def activity_key(name: str) -> bytes:
 def push_target_key(name: str) -> bytes:
     """Key of a queue's push target."""
     return PUSH_TARGETS + name.encode()
+
+
+def resource_owner_key(resource: str) -> bytes:
+    """Key of the record of a resource's owner."""
+    return OWNERS + resource.encode()
 
 
 def queue_key(number: int) -> bytes:

@@ -112,6 +112,10 @@ SNS_ENDPOINTS_LEVEL = 10
 """An HTTP subscription has a token for its `UnsubscribeURL`, and may spell `backoffFunction` in capitals."""
 RETRY_NOW_LEVEL = 10
 """The delay of messages that wait for a retry can be ended (`storage.rules.retries`)."""
+OWNERS_LEVEL = 10
+"""The definitions file or the program that owns a resource is recorded (`storage.records.owners`)."""
+SQS_DEDUP_LEVEL = 10
+"""An SQS send deduplicates in a queue that has no window of its own (`Send.dedup_window_ms`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

@@ -451,6 +451,12 @@ ACCESS_KEYS_MAX = 1000
 ACCESS_KEY_ID_MAX = 32
 """Maximum length of an access key id, as AWS clients expect."""
 
+OWNER_PATTERNS_MAX = 100
+"""Patterns of a definitions file's scope that are recorded with each of its resources."""
+
+OWNER_SETTINGS_CHARACTERS_MAX = 96 * 1024
+"""Total length of the names of a resource's settings that are recorded. The labels of a topic always fit."""
+
 ACCESS_PATTERNS_MAX = 16
 """Maximum patterns of an access key. A request may have to be matched against each."""
 

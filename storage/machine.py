@@ -51,6 +51,7 @@ from trimaran.storage.operations.entry import (
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import AdoptMigration, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
+from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.push.commands import PushOperation, ReportPushHealth
 from trimaran.storage.operations.queues import QueueOperation
@@ -96,6 +97,7 @@ from trimaran.storage.rules import (
 )
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.filter_indexes import step_indexing
+from trimaran.storage.rules.owners import set_owner
 from trimaran.storage.rules.publish import publish
 from trimaran.storage.rules.push import targets as push_targets
 from trimaran.storage.rules.receive import deactivate, receive
@@ -292,6 +294,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return push_targets.apply(work, operation)
     if isinstance(operation, RetryNow):
         return retry_now(work, operation)
+    if isinstance(operation, SetOwner):
+        return set_owner(work, operation)
     return access_keys.apply(work, operation)
 
 

@@ -48,6 +48,7 @@ from trimaran.storage.operations.entry import (
     Operation,
     Outcome,
     OutcomeT,
+    block_of,
     decode_outcome,
     encode_item,
     is_query,
@@ -226,13 +227,15 @@ class ShardClient(ControlClient):
         self._unsent.append(call)
         return call
 
-    def _drop_unsupported_limits(self, call: _Call, receive: Receive) -> None:
-        """Remove the limits that the shard's level lacks from a receive, so that consumers work during an upgrade."""
-        if any(report.level >= level_of(receive) for report in self.links.reports().values()):
+    def _drop_unsupported_values(self, call: _Call) -> None:
+        """Remove the optional values of an operation if the shard's level lacks them."""
+        inner = call.operation.inner
+        plain = inner.without_optional_values()
+        if plain is inner or any(report.level >= level_of(inner) for report in self.links.reports().values()):
             return
-        plain = call.receive = replace(receive, bytes_max=0, one_per_group=False)
+        call.receive = plain if type(plain) is Receive else None
         call.operation = call.operation.with_inner(plain)
-        call.item = encode_item(self._session, call.seq, call.operation)
+        call.item = encode_item(self._session, call.seq, call.operation, block_of(call.item))
 
     def _fail(self, call: _Call, detail: str) -> None:
         outcome: Literal["not_done", "unknown"] = "unknown" if call.sent_to is not None else "not_done"
@@ -311,8 +314,7 @@ class ShardClient(ControlClient):
             if call.seq not in self._calls or call.is_abandoned:
                 continue
             call.is_resent = call.sent_to is not None
-            if (receive := call.receive) is not None and (receive.bytes_max or receive.one_per_group):
-                self._drop_unsupported_limits(call, receive)
+            self._drop_unsupported_values(call)
             if leader.level_max < LEVEL_MAX and (level := level_of(call.operation)) > leader.level_max:
                 # The leader's release does not know this level. It would drop the connection, or ignore a field.
                 self._refuse(call, Refused(UPGRADE_NOT_FINISHED, level))

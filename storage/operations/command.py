@@ -46,6 +46,13 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
         """The level that its values need. Override it for a field or a value that is newer than the operation."""
         return LEVEL_MIN
 
+    def without_optional_values(self) -> Self:
+        """Return the operation without the values that a shard of a lower level can do without; itself if it has none.
+
+        A gateway drops them instead of refusing the operation, so that clients keep working during an upgrade.
+        """
+        return self
+
     @property
     def resource_names(self) -> tuple[str, ...]:
         """The distinct names of its queues, topics and schedules, with its subject first.

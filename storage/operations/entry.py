@@ -53,6 +53,7 @@ from trimaran.storage.operations.levels import (
     RaiseLevel,
 )
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
+from trimaran.storage.operations.owners import ListOwners, OwnerList, SetOwner
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats
 from trimaran.storage.operations.push.commands import PushOperation, PushTargetPut, ReportPushHealth
 from trimaran.storage.operations.push.queries import PushQuery, PushQueryOutcome
@@ -120,6 +121,7 @@ Management = (
     | AccessKeyOperation
     | PushOperation
     | RetryNow
+    | SetOwner
 )
 """Administrative operations, as opposed to those that send, receive and settle messages."""
 
@@ -232,6 +234,7 @@ Query = (
     | WorkflowQuery
     | PushQuery
     | FindRetries
+    | ListOwners
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -280,6 +283,7 @@ Outcome = (
     | WorkflowQueryOutcome
     | PushTargetPut
     | PushQueryOutcome
+    | OwnerList
 )
 
 Operation = Returns[Outcome]

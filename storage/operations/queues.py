@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Self
+
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
 from trimaran.storage.levels import (
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
+    OWNERS_LEVEL,
     QUEUE_PAUSE_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
     UNUSED_QUEUES_LEVEL,
@@ -49,6 +52,8 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """The access key whose quota a new queue uses; empty if there is none."""
     retroactive_delay: bool = False
     """Apply a changed `delay_ms` also to the messages that still wait for the former one."""
+    by_program: bool = False
+    """Whether a running program declares it (`storage.records.owners`)."""
 
     @property
     def is_valid(self) -> bool:
@@ -68,9 +73,14 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         return max(
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
             QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,
+            OWNERS_LEVEL if self.by_program else LEVEL_MIN,
             RETROACTIVE_DELAY_LEVEL if self.retroactive_delay else LEVEL_MIN,
             UNUSED_QUEUES_LEVEL if any(each.delete_unused_after_ms for each in compared) else LEVEL_MIN,
         )
+
+    def without_optional_values(self) -> Self:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:

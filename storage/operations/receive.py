@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, Self
 
 import msgspec
 
@@ -93,6 +93,14 @@ class Receive(Command["Received"], frozen=True, tag=5):
         is_plain = not (self.consumer or self.filter or self.filter_index)
         return (
             is_plain and self.messages_max == 1 + len(self.others) and 0 < min(self.others) <= max(self.others) < ID_END
+        )
+
+    def without_optional_values(self) -> Self:
+        """See `Returns`."""
+        return (
+            msgspec.structs.replace(self, bytes_max=0, one_per_group=False)
+            if self.bytes_max or self.one_per_group
+            else self
         )
 
     @property

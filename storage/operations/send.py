@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Self
+
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MIN, SQS_DEDUP_LEVEL
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
 from trimaran.storage.options import Run
 from trimaran.storage.rights import Right
+from trimaran.storage.settings import DAY_MS
 
 
 def _cost_of_send(send: Send, layout: QueueLayout) -> int:
@@ -38,11 +41,22 @@ class Send(Command["Sent"], frozen=True, tag=4):
     """The options of the messages, in order; empty if no message has any."""
     counted: list[int] = []
     """The size that each message counts towards the queue's `body_bytes_max`. If empty, the body sizes count."""
+    dedup_window_ms: int = 0
+    """How long the dedup ids are remembered if the queue has no window of its own. In SQS, every FIFO queue has one."""
 
     @property
     def is_valid(self) -> bool:
         """See `Command`."""
-        return not self.runs or all(run.is_valid for run in self.runs)
+        return 0 <= self.dedup_window_ms <= DAY_MS and (not self.runs or all(run.is_valid for run in self.runs))
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return SQS_DEDUP_LEVEL if self.dedup_window_ms else LEVEL_MIN
+
+    def without_optional_values(self) -> Self:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, dedup_window_ms=0) if self.dedup_window_ms else self
 
 
 class SentRun(msgspec.Struct, array_like=True, frozen=True):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, Self
 
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
+from trimaran.storage.levels import LEVEL_MIN, OWNERS_LEVEL, SNS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
@@ -46,6 +46,8 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     """The access key whose quota a new topic uses; empty if there is none."""
     expected_labels: dict[str, str] = {}
     """Values that the topic's labels must currently have; an empty value stands for an absent label. Needs level 8."""
+    by_program: bool = False
+    """Whether a running program declares it (`storage.records.owners`)."""
 
     @property
     def is_valid(self) -> bool:
@@ -55,7 +57,11 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     @property
     def level_required_by_values(self) -> int:
         """See `Returns`."""
-        return SNS_LEVEL if self.expected_labels else LEVEL_MIN
+        return OWNERS_LEVEL if self.by_program else SNS_LEVEL if self.expected_labels else LEVEL_MIN
+
+    def without_optional_values(self) -> Self:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
 
 class DeleteTopic(Command[Done], frozen=True, tag=16):
@@ -99,6 +105,8 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     dead_letter_queue: str = ""
     early: bool = False
     """Whether to allow a queue that does not exist yet."""
+    by_program: bool = False
+    """Whether a running program declares it (`storage.records.owners`)."""
 
     @property
     def is_valid(self) -> bool:
@@ -109,6 +117,15 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
             and len(self.pattern) <= ROUTING_CHARACTERS_MAX
             and fits(self.filter, FILTER_BYTES_MAX)
         )
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return OWNERS_LEVEL if self.by_program else LEVEL_MIN
+
+    def without_optional_values(self) -> Self:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:

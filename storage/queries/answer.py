@@ -9,6 +9,7 @@ from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.messages import MessageQuery
+from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import PushQuery
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
@@ -24,6 +25,7 @@ from trimaran.storage.operations.workflows.queries import WorkflowQuery
 from trimaran.storage.queries import (
     access_keys,
     messages,
+    owners,
     push,
     queues,
     quotas,
@@ -58,6 +60,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return push.answer(state, query), b""
     if isinstance(query, FindRetries):
         return retries.answer(state, query), b""
+    if isinstance(query, ListOwners):
+        return owners.answer(state, query), b""
     if isinstance(query, StuckQuery):
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):

@@ -67,6 +67,7 @@ types may not, because stores of older releases are decoded with them.
     Vq                   u64        in a data shard, the version of its copy of the quotas
     Vh NAME              PushTarget the HTTP endpoint to which the queue's messages are delivered
     Vg                   u64        the last version that was given to a change of a push target
+    Vw RESOURCE          ResourceOwner  the definitions file or the program that owns a resource and its settings
     W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications, if it was created at level 8
     Ss                   [SealedSigningKey]  the later signing keys and the replaced certificates, oldest first

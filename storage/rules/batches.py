@@ -48,8 +48,6 @@ class Source(NamedTuple):
     topic: str
     message_id: int
     """The topic's id for the first message of the block."""
-    dedup_window_ms: int = 0
-    """The deduplication window for a queue that has none. Used only at level 7."""
 
 
 class BatchPart(msgspec.Struct, frozen=True):

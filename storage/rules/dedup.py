@@ -15,13 +15,8 @@ from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_CHECKS_MAX
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
-from trimaran.storage.rules.batches import Batch, BatchPart, ParsedBlock, Source
+from trimaran.storage.rules.batches import Batch, BatchPart, ParsedBlock
 from trimaran.storage.work.unit_of_work import UnitOfWork
-
-
-def window_ms(queue: Queue, source: Source | None) -> int:
-    """Return the deduplication window that applies."""
-    return queue.settings.dedup_window_ms or (0 if source is None else source.dedup_window_ms)
 
 
 def parts_of(

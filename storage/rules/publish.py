@@ -246,7 +246,7 @@ def _place(
     runs = _runs(batches, delivery.wanted)
     shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
     window_ms = TOPIC_DEDUP_MS if work.level < TOPIC_DEDUP_LEVEL and topic.fifo and not queue.settings.fifo else 0
-    placement = place(work, queue, shifted, forms.block, Source(topic.name, topic.next_id - shift, window_ms))
+    placement = place(work, queue, shifted, forms.block, Source(topic.name, topic.next_id - shift), window_ms)
     if isinstance(placement, Refused):
         position = placement.position - shift if placement.position else 0
         return msgspec.structs.replace(placement, queue=name, position=position)

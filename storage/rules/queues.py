@@ -40,8 +40,9 @@ from trimaran.storage.rules.redrive import queue_emptied
 from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
+from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, usage
+from trimaran.storage.work import activity, owners, usage
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -112,11 +113,13 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         )
         work.add_queue(queue)
         activity.start(work, queue, is_new=True)
+        _record_owner(work, operation, None)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
     if queue.settings.ageing_ms != settings.ageing_ms:
         start_reranking(work, queue)
     if operation.retroactive_delay and queue.delayed and queue.settings.delay_ms != settings.delay_ms:
         schedule_delays(work, queue, queue.next_id, queue.settings.delay_ms)
+    _record_owner(work, operation, queue.settings)
     activity.stop(work, queue)
     queue.settings = settings
     activity.start(work, queue, is_new=False)
@@ -135,6 +138,11 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     if work.has_groups(queue.number):
         work.set_timer(work.now_ms, keys.TIMER_GROUPS, keys.group_subject(queue.number, ""))
     return QueuePut(created=False, changed=True, dead_letter_queue_missing=stay)
+
+
+def _record_owner(work: UnitOfWork, put: PutQueue, old: QueueSettings | None) -> None:
+    before = None if old is None else owners.of_queue(old)
+    owners.changed(work.state, f"queue:{put.queue}", before, owners.of_queue(put.settings), by_program=put.by_program)
 
 
 def _put_while_paused(work: UnitOfWork, operation: PutQueue) -> Outcome:
@@ -172,6 +180,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     unlink(work, name)
     queue_deleted(work, name)
     remove_target(work, name)
+    owners.forget(work.state, f"queue:{name}")
     work.deleted.append(name)
     work.shard.queues -= 1
     usage.give_back(work, "queues", name, queue.owner)

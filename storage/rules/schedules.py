@@ -36,7 +36,7 @@ from trimaran.storage.rules.messages import find_message
 from trimaran.storage.rules.publish import current_targets, publish
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.shards.links import unlink
-from trimaran.storage.work import usage
+from trimaran.storage.work import owners, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -126,6 +126,7 @@ def delete_schedule(work: UnitOfWork, name: str) -> Outcome:
         return Refused(SCHEDULE_NOT_FOUND)
     _cancel_alarm(work, schedule)
     work.state.delete(keys.schedule_key(name))
+    owners.forget(work.state, f"schedule:{name}")
     unlink(work, name)
     work.shard.schedules -= 1
     usage.give_back(work, "schedules", name, schedule.owner)

@@ -75,7 +75,7 @@ def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refuse
         counted = tuple(operation.counted)
         block = msgspec.structs.replace(block, body_bytes=counted, largest=max(counted))
     batches = batches_of(operation.runs) if operation.runs else [Batch(0, count, PLAIN)]
-    placed = place(work, queue, batches, block)
+    placed = place(work, queue, batches, block, None, operation.dedup_window_ms)
     if isinstance(placed, Refused):
         return placed
     activity.touch(work, queue)
@@ -87,10 +87,16 @@ def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refuse
 
 
 def place(
-    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, source: Source | None = None
+    work: UnitOfWork,
+    queue: Queue,
+    batches: list[Batch],
+    block: ParsedBlock,
+    source: Source | None = None,
+    window_ms: int = 0,
 ) -> Placement | Refused:
-    """Add batches of a block to a queue, either all or none."""
+    """Add batches of a block to a queue, either all or none. `window_ms` applies if the queue has no dedup window."""
     settings = queue.settings
+    window_ms = settings.dedup_window_ms or window_ms
     if block.largest > settings.body_bytes_max:
         for batch in batches:
             for position in range(batch.first, batch.first + batch.count):
@@ -103,14 +109,14 @@ def place(
         refused = _refusal(queue, batches)
         if refused is not None:
             return refused
-        parts = list(dedup.parts_of(work, queue, batches, block, dedup.window_ms(queue, source)))
+        parts = list(dedup.parts_of(work, queue, batches, block, window_ms))
     refused = ensure_capacity(work, queue, parts, block.sizes)
     if refused is not None:
         return refused
     if not is_plain:
         for producer in {batch.options.producer: None for batch in batches if batch.options.producer}:
             record_seen(work, "producer", producer)
-    return _add(work, queue, parts, block, source)
+    return _add(work, queue, parts, block, source, window_ms)
 
 
 def _refusal(queue: Queue, batches: list[Batch]) -> Refused | None:
@@ -126,7 +132,7 @@ def _refusal(queue: Queue, batches: list[Batch]) -> Refused | None:
 
 
 def _add(
-    work: UnitOfWork, queue: Queue, parts: list[BatchPart], block: ParsedBlock, source: Source | None
+    work: UnitOfWork, queue: Queue, parts: list[BatchPart], block: ParsedBlock, source: Source | None, window_ms: int
 ) -> Placement:
     start = queue.next_id
     ids: dict[int, int] = {}
@@ -145,7 +151,7 @@ def _add(
                 piece = min(CHUNK_MESSAGES_MAX, first + count - begin)
                 _add_chunk(work, queue, Batch(begin, piece, part.options), block, source)
             if part.dedup:
-                dedup.remember(work, queue, part.dedup, message_id, dedup.window_ms(queue, source))
+                dedup.remember(work, queue, part.dedup, message_id, window_ms)
         runs.append(PlacedRun(first, count, message_id, duplicate, part.sent_ms or work.now_ms))
     return Placement(start, runs)
 

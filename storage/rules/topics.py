@@ -41,7 +41,7 @@ from trimaran.storage.records import Queue, Subscription, Topic
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
-from trimaran.storage.work import usage
+from trimaran.storage.work import owners, usage
 from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -76,6 +76,7 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
         return Refused(LABELS_LIMIT, TOPIC_LABELS_BYTES_MAX)
     if topic is not None:
         if labels != old:
+            _record_topic(work, operation, old, labels)
             topic.labels = labels
             work.put_topic(topic)
         return TopicPut(created=False, changed=labels != old)
@@ -90,7 +91,13 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
     )
     topic.owner = operation.owner
     work.put_topic(topic)
+    _record_topic(work, operation, None, labels)
     return TopicPut(created=True, changed=True)
+
+
+def _record_topic(work: UnitOfWork, put: PutTopic, old: dict[str, str] | None, new: dict[str, str]) -> None:
+    before = None if old is None else owners.of_topic(old)
+    owners.changed(work.state, f"topic:{put.topic}", before, owners.of_topic(new), by_program=put.by_program)
 
 
 def delete_topic(work: UnitOfWork, name: str) -> Outcome:
@@ -104,6 +111,7 @@ def delete_topic(work: UnitOfWork, name: str) -> Outcome:
     for key in [key for key, _ in work.state.scan(keys.name_key(subscription_queue(name, "")))]:
         delete_queue(work, DeleteQueue(key[1:].decode()))
     work.state.delete(keys.topic_key(name))
+    owners.forget_topic(work.state, name)
     unlink(work, name)
     work.shard.topics -= 1
     usage.give_back(work, "topics", name, topic.owner)
@@ -146,6 +154,9 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
     new = msgspec.structs.replace(new, version=topic.version)
     work.state.put(keys.subscription_key(topic.number, new.name), records.encode(new))
     work.put_topic(topic)
+    before = None if old is None else owners.of_subscription(old)
+    resource = f"subscription:{topic.name}:{new.name}"
+    owners.changed(work.state, resource, before, owners.of_subscription(new), by_program=operation.by_program)
     return TopicPut(created=old is None, changed=True)
 
 
@@ -159,6 +170,7 @@ def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outc
     if is_subscription_queue(subscription.queue):
         delete_queue(work, DeleteQueue(subscription.queue))
     work.state.delete(keys.subscription_key(topic.number, operation.name))
+    owners.forget(work.state, f"subscription:{topic.name}:{operation.name}")
     topic.version = work.next_count()
     topic.subscriptions -= 1
     work.put_topic(topic)

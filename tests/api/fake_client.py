@@ -39,6 +39,7 @@ from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.levels import read_level
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.machine import apply
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, encode_entry, encode_item
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
@@ -101,6 +102,8 @@ class FakeClient(ShardRouter, ShardClient):
         return self.submit(operation, block, timeout_ms=timeout_ms)
 
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+        if level_of(operation) > read_level(self.store):
+            operation = operation.with_inner(operation.inner.without_optional_values())
         self.asked.append(operation)
         if self.fails_with is not None:
             raise self.fails_with

@@ -31,7 +31,7 @@ class UpgradingClient(FakeClient):
         self.refused = []
 
     async def submit(self, operation, block=b"", *, timeout_ms):
-        if level_of(operation) > read_level(self.store):
+        if level_of(operation.with_inner(operation.inner.without_optional_values())) > read_level(self.store):
             self.refused.append(operation)
             return Reply(Refused(UPGRADE_NOT_FINISHED, level_of(operation)), memoryview(b""))
         return await super().submit(operation, block, timeout_ms=timeout_ms)

@@ -29,6 +29,7 @@ from trimaran.storage.operations import (
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, GetAwsState, ListSigningKeys
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
+from trimaran.storage.operations.owners import ListOwners, SetOwner
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.push import commands as push
 from trimaran.storage.operations.push.queries import (
@@ -111,6 +112,7 @@ def scripts() -> list[Script]:
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
+    cases += (_owners,)
     return [case().script for case in cases]
 
 
@@ -614,6 +616,22 @@ def _retries() -> Writer:
     return log
 
 
+def _owners() -> Writer:
+    log = Writer("owners of resources, and a send with a dedup window of its own")
+    log.do(RaiseLevel(10))
+    log.do(queues.PutQueue("q", QueueSettings(attempts_max=5, tags={"a": "1"}), by_program=True))
+    log.do(queues.PutQueue("q", QueueSettings(attempts_max=6, tags={"a": "1", "b": ""})))
+    log.do(topics.PutTopic("t"), topics.PutTopic("t", labels={"k": "v"}, by_program=True))
+    log.do(*(topics.PutSubscription("t", name, "q", "a.*", by_program=True) for name in "su"))
+    for resource in ("queue:q", "push:q", "topic:t", "schedule:x", "subscription:t:s", "subscription:t:x", "quota:q"):
+        log.do(SetOwner(resource, ["q", "t"], ["pattern"]))
+    for _ in range(2):
+        log.do(Send("q", 1, [Run(1, Options(dedup_id="d"))], [], 5000))
+    log.after(5000)
+    log.do(topics.DeleteSubscription("t", "u"), topics.DeleteTopic("t"), queues.DeleteQueue("q"))
+    return log
+
+
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
@@ -644,6 +662,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         backup.GetBackupStatus(),
     )
     yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames())
+    yield ListOwners()
     yield shards.ListPart(3, queues.ListQueues())
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))
     yield from map(ListHttpSubscriptions, names(keys.TOPICS))

@@ -369,6 +369,12 @@ class AllRules(ModelComparison):
         if self.model.level >= 10 and self.model.queues:
             self.add(1, RetryNow(data.draw(st.sampled_from(sorted(self.model.queues))), [(first, count)]), more=more)
 
+    @rule(queue=QUEUES, runs=RUNS, window_ms=st.sampled_from([1, 5000]), more=MORE)
+    def send_with_a_dedup_window(self, queue: str, runs: Runs, window_ms: int, more: bool) -> None:
+        if self.model.level >= 10:
+            operation, bodies = sending(queue, runs)
+            self.add(1, Send(queue, operation.count, operation.runs, [], window_ms), bodies, more=more)
+
     @rule(pause_ms=PAUSES)
     def propose_later(self, pause_ms: int) -> None:
         self.propose(pause_ms)

@@ -14,6 +14,7 @@ from msgspec.structs import astuple, replace
 
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.owners import ListOwners, OwnerList
 from trimaran.storage.operations.push.queries import ListPushTargets, PushTargetList
 from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.quotas import ListQuotas, QuotaList
@@ -36,13 +37,14 @@ from trimaran.storage.placement import Routes
 from trimaran.storage.records import Usage
 
 _T = TypeVar("_T")
-_Paged = ListQueues | ListTopics | ListSchedules | ListPushTargets
+_Paged = ListQueues | ListTopics | ListSchedules | ListPushTargets | ListOwners
 
 _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] = {
     ListQueues: (QueueList, lambda info: info.queue),
     ListTopics: (TopicList, lambda info: info.topic),
     ListSchedules: (ScheduleList, lambda schedule: schedule.name),
     ListPushTargets: (PushTargetList, lambda info: info.target.queue),
+    ListOwners: (OwnerList, lambda owner: owner.resource),
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
 
@@ -79,7 +81,7 @@ class Gathering(NamedTuple):
     async def answer(self, query: Operation) -> Outcome:
         """Return the merged outcome of a query that spans the shards. Raises `RefusedError`."""
         match query:
-            case ListQueues() | ListTopics() | ListSchedules() | ListPushTargets():
+            case ListQueues() | ListTopics() | ListSchedules() | ListPushTargets() | ListOwners():
                 return await self._list(query)
             case SearchMessages():
                 return await self._search(query)

@@ -12,6 +12,7 @@ import msgspec
 
 from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
+from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
@@ -160,7 +161,7 @@ class ListNames(Returns["NamePage"], frozen=True, tag=148):
     """`NamePage.after` of the previous page."""
 
 
-Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailingSchedules | ListPushTargets
+Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailingSchedules | ListPushTargets | ListOwners
 """The queries whose results come from all shards."""
 
 

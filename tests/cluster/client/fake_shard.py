@@ -27,7 +27,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
 )
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
@@ -57,6 +57,7 @@ class FakeShard:
         self.on_control_request: Callable[[Connection, ControlRequest], None] = self.tell
         self.term = 1
         self.level_max = LEVEL_MAX
+        self.level = LEVEL_MIN
 
     async def start(self, path: Path) -> None:
         loop = asyncio.get_running_loop()
@@ -76,7 +77,7 @@ class FakeShard:
             self.on_control_request(connection, control_request_decoder.decode(payload))
 
     def report(self, connection: Connection) -> None:
-        report = Report("n1", "n1", self.term, 1, 1, True, True, None, level_max=self.level_max)
+        report = Report("n1", "n1", self.term, 1, 1, True, True, None, level=self.level, level_max=self.level_max)
         connection.send(REPORT, msgspec.msgpack.encode(report))
 
     def done(self, connection: Connection, item: Item) -> None:

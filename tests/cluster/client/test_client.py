@@ -14,13 +14,18 @@ from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import OUTCOMES, REPORT, MemberReport, Report
+from trimaran.storage.block import encode_block
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
 from trimaran.storage.operations.levels import FindIdempotencyKey
-from trimaran.storage.operations.queues import GetQueue, PurgeQueue
+from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.refusals import DAMAGED, UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Claim, Nack
+from trimaran.storage.operations.topics import PutSubscription, PutTopic
+from trimaran.storage.options import Options, Run
+from trimaran.storage.settings import QueueSettings
 
 Answer = Callable[[Connection, Item], None]
 
@@ -210,6 +215,26 @@ async def test_control_request_fails_immediately_when_the_replica_disconnects(
     with pytest.raises(ClusterError, match="is not responding") as raised:
         await client.read_local(GetQueue("q"), timeout_ms=60_000)
     assert raised.value.outcome == "not_done"
+
+
+@pytest.mark.parametrize("level", [8, 10])
+@pytest.mark.parametrize(
+    ("plain", "optional", "block"),
+    [
+        (Send("q", 1, [Run(1, Options(dedup_id="d"))]), {"dedup_window_ms": 1}, encode_block([(b"body", b"")])),
+        (Receive("q", 2, 1000, 1), {"bytes_max": 1, "one_per_group": True}, b""),
+        (PutQueue("q", QueueSettings()), {"by_program": True}, b""),
+        (PutTopic("t"), {"by_program": True}, b""),
+        (PutSubscription("t", "s", "q"), {"by_program": True}, b""),
+    ],
+)
+async def test_level_gate_drops_the_optional_values_that_a_shard_lacks(shard, tmp_path, level, plain, optional, block):
+    shard.level, seen = level, []
+    shard.on_operation = lambda connection, item: (seen.append(item), shard.done(connection, item))
+    client, full = await connected(tmp_path / "s"), msgspec.structs.replace(plain, **optional)
+    await client.submit(Keyed(bytes(16), bytes(16), full), block, timeout_ms=5000)
+    await client.close()
+    assert (seen[0].operation.inner, seen[0].block) == (full if level == 10 else plain, block)
 
 
 async def test_level_gate_sends_an_old_leader_nothing_that_it_cannot_decode(shard: FakeShard, tmp_path: Path) -> None:

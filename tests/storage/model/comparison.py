@@ -46,6 +46,7 @@ from trimaran.storage.operations.messages import (
     MessageList,
     MessageStatus,
 )
+from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.publish import Publish, Published, Target
 from trimaran.storage.operations.push.commands import ConfirmHttpSubscription, PutHttpSubscription
 from trimaran.storage.operations.push.queries import GetPushVersion, ListOrigins, ListPushTargets
@@ -313,6 +314,10 @@ class ModelComparison(RuleBasedStateMachine):
         self.compare_schedules(self.stores[0])
         self.compare_push_targets(self.stores[0])
         self.compare_registrations(self.stores[0])
+        owners = []
+        while page := answer(self.stores[0], ListOwners(owners[-1].resource if owners else "", 2))[0].owners:
+            owners += page
+        assert owners == self.model.owners.listed()
         # compare the disk store's bodies too; its records are known to be equal
         self.compare_queue(self.stores[1], "a")
         for name in TOPICS:

@@ -18,6 +18,7 @@ from tests.storage.model.filter_indexes import Indexing
 from tests.storage.model.idempotency import IdempotencyRecords
 from tests.storage.model.lifetimes import Lifetimes
 from tests.storage.model.links import Links
+from tests.storage.model.owners import Owners
 from tests.storage.model.push import Push
 from tests.storage.model.quotas import Quotas
 from tests.storage.model.receiving import Receiving
@@ -38,6 +39,7 @@ from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
+from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.push.commands import PushOperation, ReportPushHealth
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut, QueuePutWhilePaused
@@ -87,6 +89,7 @@ class Naive:
         self.redrives = Redrives(self)
         self.indexing = Indexing(self)
         self.links = Links(self)
+        self.owners = Owners(self)
         self.restores = Restores(self)
         self.access_keys = AccessKeys(self, access_keys_max)
 
@@ -115,6 +118,7 @@ class Naive:
         outcome = self.dispatch(operation, bodies, actual)
         if not isinstance(outcome, Refused):
             self.links.succeeded(operation)
+            self.owners.update(operation)
         return outcome
 
     def dispatch(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
@@ -136,6 +140,8 @@ class Naive:
                 return CurrentLevel(self.level)
             case PutQueue():
                 return self.put_queue(operation)
+            case SetOwner():
+                return self.owners.set(operation)
             case Transaction():
                 return self.transact(operation, bodies)
             case PutSchedule() | DeleteSchedule() | PauseSchedule() | FireSchedule():
@@ -588,6 +594,7 @@ class Naive:
             if not queue.activity.deletes(queue, now_ms, is_pushed=name in self.push.targets)
         }
         self.links.drop_deleted()
+        self.owners.update()
         self.indexing.due()
         self.keys.due()
         for number, session in list(self.sessions.items()):

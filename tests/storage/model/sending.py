@@ -39,6 +39,7 @@ class Sending:
                 return Refused(refusals.DEDUP_ID_REQUIRED, 0, position)
             if settings.groups and option.priority:
                 return Refused(refusals.PRIORITY_NOT_ALLOWED, 0, position)
+        queue.lent_window_ms = operation.dedup_window_ms
         originals = self.originals(queue, options, bodies)
         new = [content for content, original in zip(bodies, originals, strict=True) if original is None]
         refused = self.ensure_capacity(queue, len(new), sum(len(body) + len(rest) for body, rest in new))

@@ -144,7 +144,7 @@ class Queue:
     former_delays: list[tuple[int, int]] = field(default_factory=list)
     """Retroactive changes of the delay that timers have yet to apply: the next id then, and the former delay."""
     lent_window_ms: int = 0
-    """The deduplication window of the fifo topic that is currently publishing. Used only at level 7."""
+    """The deduplication window that the latest send has brought along."""
 
     @property
     def dedup_window_ms(self) -> int:

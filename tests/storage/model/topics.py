@@ -103,7 +103,7 @@ class Topics:
                 if operation.instead_of != -1 and operation.instead_of != topic.versions.get(operation.name, 0):
                     return Refused(refusals.SUBSCRIPTION_CHANGED)
                 new = topic.subscriptions[operation.name] = msgspec.structs.replace(
-                    operation, instead_of=-1, early=False
+                    operation, instead_of=-1, early=False, by_program=False
                 )
                 return TopicPut(old is None, old != new)
             case Publish():
@@ -202,13 +202,13 @@ class Topics:
         wanted = [wishes[position] for position in mine]
         if queue.settings.groups:
             wanted = [msgspec.structs.replace(params, priority=0) for params in wanted]
+        window_ms = 0
         if topic.fifo and not queue.settings.fifo:
             wanted = [msgspec.structs.replace(params, group="") for params in wanted]
-            queue.lent_window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
+            window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
-        send = Send("", len(mine), [Run(1, params) for params in wanted])
+        send = Send("", len(mine), [Run(1, params) for params in wanted], [], window_ms)
         outcome = self.model.sending.send(queue, send, [form[position] for position in mine])
-        queue.lent_window_ms = 0
         if isinstance(outcome, Refused):
             return msgspec.structs.replace(
                 outcome, position=0 if outcome.code == refusals.QUEUE_FULL else mine[outcome.position]

@@ -1,0 +1,84 @@
+"""Operations, queries and outcomes of the owners of resources."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from trimaran.storage.levels import OWNERS_LEVEL
+from trimaran.storage.limits import OWNER_PATTERNS_MAX, OWNER_SETTINGS_CHARACTERS_MAX
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.records.owners import ResourceOwner
+from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import is_pattern
+
+RESOURCE = re.compile(r"(queue|push|topic|schedule|subscription:[\w.-]{1,261}):[\w.-]{1,261}", re.ASCII)
+"""The syntax of `ResourceOwner.resource`."""
+RESOURCE_CHARACTERS_MAX = 400
+
+
+def name_of(resource: str) -> str:
+    """Return the name of a resource's queue, topic or schedule, which selects its shard."""
+    return resource.partition(":")[2].partition(":")[0]
+
+
+def is_resource(text: str) -> bool:
+    """Whether `text` has the form of a resource's identifier."""
+    return len(text) <= RESOURCE_CHARACTERS_MAX and RESOURCE.fullmatch(text) is not None
+
+
+class SetOwner(Command[Done], frozen=True, tag=190):
+    """Record the definitions file that owns an existing resource. See `ResourceOwner`."""
+
+    traits = CommandTraits(
+        OWNERS_LEVEL,
+        Right.MANAGE,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
+
+    resource: str
+    scope: list[str]
+    file_settings: list[str] = []
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return (
+            is_resource(self.resource)
+            and 0 < len(self.scope) <= OWNER_PATTERNS_MAX
+            and all(map(is_pattern, self.scope))
+            and sum(len(name) + 1 for name in self.file_settings) <= OWNER_SETTINGS_CHARACTERS_MAX
+        )
+
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`."""
+        return (name_of(self.resource),)
+
+    def required_rights(self) -> list[Need]:
+        """See `Returns`."""
+        return [Need(Right.MANAGE, name_of(self.resource))]
+
+
+class ListOwners(Returns["OwnerList"], frozen=True, tag=191):
+    """List the recorded owners by resource. A page has fewer than `limit` if their records are large."""
+
+    traits = Traits(OWNERS_LEVEL, Right.LOOK, Scope.ALL_SHARDS)
+
+    after: str = ""
+    """Only resources after this one."""
+    limit: int = 1000
+    patterns: list[str] = []
+    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
+
+
+class OwnerList(msgspec.Struct, array_like=True, frozen=True, tag=191):
+    """Owners in the order of their resources."""
+
+    owners: list[ResourceOwner]
