@@ -5,7 +5,7 @@ from __future__ import annotations
 from trimaran.api.aws import endpoint
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
-from trimaran.api.native import checks, push, queues, quotas, redrive, registrations, retries, schedules, topics
+from trimaran.api.native import checks, owners, push, queues, quotas, redrive, registrations, retries, schedules, topics
 from trimaran.api.native.admin import access_keys, backup, cluster, encryption, members, upgrade
 from trimaran.api.native.admin.shards import routes as shards
 from trimaran.api.native.messages import inspection, publish, receive, send, settle, simple, transactions
@@ -36,6 +36,7 @@ ROUTES: tuple[Route, ...] = (
     *registrations.ROUTES,
     *quotas.ROUTES,
     *checks.ROUTES,
+    *owners.ROUTES,
     *audit.ROUTES,
     *problems.ROUTES,
     *search.ROUTES,

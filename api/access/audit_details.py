@@ -25,6 +25,7 @@ from trimaran.storage.operations.aws import AddSigningKey
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
+from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.push.commands import PutHttpSubscription, PutPushTarget
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, Purged, PutQueue, QueueInfo
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList
@@ -166,6 +167,8 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
             return {"task": task.redrive.task} | {name: value for name, value in given.items() if value} | parts
         case CancelRedrive(), RedriveTask() as task:
             return {"moved": task.redrive.moved}
+        case SetOwner() as owner, _:
+            return {"scope": owner.scope}
         case RaiseLevel() as level, _:
             return {"level": level.level}
         case _, Purged() as purged:

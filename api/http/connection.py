@@ -64,7 +64,7 @@ class Connection(RequestHandler):
     )
 
     def __init__(self, server: GuardedServer, **options: Any) -> None:
-        super().__init__(server, **options)
+        super().__init__(server, max_line_size=HEAD_BYTES_MAX, max_field_size=HEAD_BYTES_MAX, **options)
         self._server = server
         self._address: str | None = None
         self._unchecked_bytes = self._unread_bytes = 0

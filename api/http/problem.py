@@ -148,6 +148,8 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
             detail = f"{members['field']}: the queue accepts bodies of at most {refusal.limit} bytes."
         case refusals.DIFFERENT_SHARDS:
             detail = f"{refusal.detail}."
+        case refusals.LABELS_LIMIT:
+            detail = f"A topic's tags and attributes may have {refusal.limit} bytes in total."
         case refusals.QUEUE_FULL:
             detail = f"{title}: its {refusal.detail} is {refusal.limit}."
         case code if code == STORE_FULL and refusal.detail:

@@ -164,7 +164,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.LABELS_LIMIT: (
         413,
         "A topic's labels are too large",
-        "Remove some: their total size may be `limit` bytes.",
+        "Remove some tags or attributes, or shorten their values.",
     ),
     refusals.COPIES_LIMIT: (
         413,

@@ -14,25 +14,24 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.aws.errors import AwsError
-from trimaran.api.aws.sns.topic_attributes import DATA_PROTECTION, TAG_PREFIX, check_topic_attribute
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
-from trimaran.api.http.problem import SERVER, invalid, refused
-from trimaran.api.http.request import SETTINGS, queue_name, read, respond, wants_msgpack
-from trimaran.api.native.push import current_endpoint, read_target
-from trimaran.api.native.push_formats import PushTargetIn
+from trimaran.api.http.problem import SERVER, refused
+from trimaran.api.http.request import SETTINGS, choice, queue_name, read, respond, wants_msgpack
+from trimaran.api.native.push import OLD_SECRETS_MAX, current_endpoint, earlier_secrets, read_target
+from trimaran.api.native.push_formats import PushTargetIn, SecretRotationIn
 from trimaran.api.native.queues import check_settings
 from trimaran.api.native.quotas import QuotaIn, read_quota
 from trimaran.api.native.schedules import ScheduleIn, plan_out, read_schedule
 from trimaran.api.native.topics import SubscriptionIn, TopicIn, read_subscription, read_topic
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.route import Route, in_query
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushTarget
-from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.queues import ListQueues, PutQueue
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.rights import Right
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QueueSettings
 
 
@@ -48,55 +47,79 @@ class PushCheckOut(msgspec.Struct):
     differences: Annotated[
         list[str], describe("The given credentials that differ from the current ones: url, secret, or headers.NAME.")
     ]
+    not_compared: (
+        Annotated[list[str], describe("Present for a read-only key: the given credentials that were not compared.")]
+        | UnsetType
+    ) = UNSET
+    rotation_refused: (
+        Annotated[bool, describe("Present and true if too many earlier secrets still sign to rotate to this one.")]
+        | UnsetType
+    ) = UNSET
 
 
 async def check_queue_settings(request: web.Request) -> web.Response:
-    """Check a queue's settings without storing them."""
+    """Check a queue's settings without storing them. The members of `sqs` must be attributes of SQS."""
     name = queue_name(request)
+    _require(request, Need(Right.MANAGE, name))
     settings = await read(request, QueueSettings)
-    check_settings(name, settings)
+    check_settings(name, settings, is_strict=True)
     return await _check(request, PutQueue(name, settings))
 
 
 async def check_topic(request: web.Request) -> web.Response:
-    """Check a topic without creating it. Its attributes must also be valid in SNS."""
-    put = await read_topic(request)
-    for name, text in put.labels.items():
-        if text and name != DATA_PROTECTION and not name.startswith(TAG_PREFIX):
-            try:
-                stored = check_topic_attribute(name, text, fifo=put.fifo)
-            except AwsError as error:
-                raise invalid(f"$.labels.{name[:100]}", str(error), "See docs/use/sns.md for the attributes.") from None
-            if stored != text:
-                raise invalid(f"$.labels.{name}", "SNS stores this in another spelling", f'Write "{stored}".')
-    return await _check(request, put)
+    """Check a topic without creating it. Its labels must be tags or attributes of SNS."""
+    _require(request, Need(Right.MANAGE, queue_name(request, "topic")))
+    return await _check(request, await read_topic(request, is_strict=True))
 
 
 async def check_subscription(request: web.Request) -> web.Response:
     """Check a subscription without storing it. Its topic and its queues need not exist."""
+    _require(request, Need(Right.MANAGE, queue_name(request, "topic")))
     return await _check(request, await read_subscription(request))
 
 
 async def check_quota(request: web.Request) -> web.Response:
     """Check a quota without storing it."""
+    _require(request, Need(Right.ADMINISTER))
     return await _check(request, await read_quota(request))
 
 
 async def check_schedule(request: web.Request) -> web.Response:
     """Check a schedule without storing it."""
+    _require(request, Need(Right.MANAGE, request.match_info["schedule"]))
     await _check(request, operation := await read_schedule(request))
     return respond(request, ScheduleCheckOut(plan_out(operation.plan, raw=wants_msgpack(request))))
 
 
 async def check_push_target(request: web.Request) -> web.Response:
     """Check a push target without storing it, and compare its credentials with the current ones."""
+    _require(request, Need(Right.MANAGE, queue_name(request)))
     await _check(request, GetPushTarget(queue_name(request)))
-    params = await read_target(request)
+    is_read_only = _is_read_only(request)
+    params = await read_target(request, resolves=not is_read_only)
     endpoint = await current_endpoint(request)
     current = _credentials(endpoint.url, endpoint.secret, endpoint.headers) if endpoint else {}
     given = _credentials(params.url, params.secret, params.headers or {})
-    differences = [name for name in given if name not in current or not compare_digest(given[name], current[name])]
-    return respond(request, PushCheckOut(differences))
+    # A comparison would let a read-only key guess a password or a token.
+    hidden = [
+        name
+        for name in given
+        if is_read_only and name in current and (name != "url" or b"@" in given[name] or b"?" in given[name])
+    ]
+    out = PushCheckOut(
+        [
+            name
+            for name in given
+            if name not in hidden and not (name in current and compare_digest(given[name], current[name]))
+        ]
+    )
+    if is_read_only:
+        out.not_compared = hidden
+    elif endpoint and params.secret is not UNSET:
+        out.rotation_refused = (
+            len(earlier_secrets(endpoint, params.secret, SecretRotationIn().overlap_ms)) > OLD_SECRETS_MAX or UNSET
+        )
+    return respond(request, out)
 
 
 def _credentials(url: str | UnsetType, secret: str | UnsetType, headers: dict[str, str]) -> dict[str, bytes]:
@@ -104,9 +127,21 @@ def _credentials(url: str | UnsetType, secret: str | UnsetType, headers: dict[st
     return {name: text.encode() for name, text in named.items() if text is not UNSET}
 
 
+def _is_read_only(request: web.Request) -> bool:
+    """Whether the request has a key that manages nothing, and asks to be checked anyway."""
+    return choice(request, "read_only", "false", "true") == "true" and not request[GRANT].allows(Need(Right.MANAGE))
+
+
+def _require(request: web.Request, need: Need) -> None:
+    """Raise `Problem` unless the key has a right of the change. A read-only key only has to cover the name."""
+    submitter_of(request).require(need._replace(right=Right.LOOK) if _is_read_only(request) else need)
+
+
 async def _check(request: web.Request, operation: Operation) -> web.Response:
     """Return 204, or raise the `Problem` with which the operation would be refused before it reaches the rules."""
-    submitter_of(request).authorize(operation)
+    for need in operation.required_rights():
+        _require(request, need)
+    submitter_of(request).authorize(ListQueues() if _is_read_only(request) else operation)  # counts for rate quotas
     router = router_of(request)
     timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
     if 0 < router.status().level < level_of(operation):
@@ -119,11 +154,19 @@ async def _check(request: web.Request, operation: Operation) -> web.Response:
 
 _SUBSCRIPTION = "/v1/topics/{topic}/subscriptions/{subscription}"
 _VALID = {204: None}
-ROUTES = (
-    Route("POST", "/v1/queues/{queue}/check", check_queue_settings, Right.MANAGE, QueueSettings, _VALID),
-    Route("POST", "/v1/queues/{queue}/push/check", check_push_target, Right.MANAGE, PushTargetIn, {200: PushCheckOut}),
-    Route("POST", "/v1/topics/{topic}/check", check_topic, Right.MANAGE, TopicIn, _VALID),
-    Route("POST", f"{_SUBSCRIPTION}/check", check_subscription, Right.MANAGE, SubscriptionIn, _VALID),
-    Route("POST", "/v1/schedules/{schedule}/check", check_schedule, Right.MANAGE, ScheduleIn, {200: ScheduleCheckOut}),
-    Route("POST", "/v1/quotas/{pattern}/check", check_quota, Right.ADMINISTER, QuotaIn, _VALID),
+_READ_ONLY = in_query(
+    "read_only",
+    {"enum": ["false", "true"], "default": "false"},
+    "With true, a key below manager may check the names that it covers. Otherwise a check needs the rights of the PUT.",
+)
+ROUTES = tuple(
+    Route("POST", f"{path}/check", handler, Right.LOOK, body, responses, [_READ_ONLY])
+    for path, handler, body, responses in (
+        ("/v1/queues/{queue}", check_queue_settings, QueueSettings, _VALID),
+        ("/v1/queues/{queue}/push", check_push_target, PushTargetIn, {200: PushCheckOut}),
+        ("/v1/topics/{topic}", check_topic, TopicIn, _VALID),
+        (_SUBSCRIPTION, check_subscription, SubscriptionIn, _VALID),
+        ("/v1/schedules/{schedule}", check_schedule, ScheduleIn, {200: ScheduleCheckOut}),
+        ("/v1/quotas/{pattern}", check_quota, QuotaIn, _VALID),
+    )
 )

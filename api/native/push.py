@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from trimaran.api.access.audit import add_details
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.sealing import SealError
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submit import query, router_of, submit
@@ -41,7 +42,7 @@ from trimaran.storage.operations.push.queries import GetPushTarget, ListPushTarg
 from trimaran.storage.operations.receive import Delivery
 from trimaran.storage.operations.refusals import MANAGED_BY_SNS, PUSH_TARGET_CHANGED, PUSH_TARGET_NOT_FOUND, Refused
 from trimaran.storage.records.push import PushSettings, PushTarget
-from trimaran.storage.rights import Right
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 OLD_SECRETS_MAX = 4
@@ -82,18 +83,22 @@ async def rotate_push_secret(request: web.Request) -> web.Response:
         if target is None:
             raise refused(Refused(PUSH_TARGET_NOT_FOUND))
         old = _readable(request, target)
-        now_ms = time.time_ns() // 1_000_000
         secret = params.secret or new_secret()
-        end_ms = now_ms + params.overlap_ms
-        earlier = [(each, min(until_ms, end_ms)) for each, until_ms in (*old.old_secrets, (old.secret, end_ms))]
-        valid = [(each, until_ms) for each, until_ms in earlier if until_ms > now_ms and each != secret]
-        if len(valid) > OLD_SECRETS_MAX:
+        if len(valid := earlier_secrets(old, secret, params.overlap_ms)) > OLD_SECRETS_MAX:
             remedy = "Wait until the oldest expires, or end them all with an overlap of 0."
             raise invalid("$.overlap_ms", f"{OLD_SECRETS_MAX} earlier secrets still sign", remedy, OLD_SECRETS_MAX)
         return replace(old, secret=secret, old_secrets=valid), target.settings
 
     target = (await _change(request, edit, keeps_health=True)).target
     return respond(request, target_out(target, _readable(request, target), with_secret=params.secret is UNSET))
+
+
+def earlier_secrets(old: Endpoint, secret: str, overlap_ms: int) -> list[tuple[str, int]]:
+    """Return the secrets that also sign after a rotation to `secret`, each with the end of its overlap."""
+    now_ms = time.time_ns() // 1_000_000
+    end_ms = now_ms + overlap_ms
+    earlier = [(each, min(until_ms, end_ms)) for each, until_ms in (*old.old_secrets, (old.secret, end_ms))]
+    return [(each, until_ms) for each, until_ms in earlier if until_ms > now_ms and each != secret]
 
 
 async def get_push_target(request: web.Request) -> web.Response:
@@ -103,7 +108,7 @@ async def get_push_target(request: web.Request) -> web.Response:
 
 
 async def list_push_targets(request: web.Request) -> web.Response:
-    """List push targets by the name of their queue."""
+    """List push targets by the name of their queue. Only managers see more of a URL than its host."""
     limit = integer(request, "limit", 250, 1, BATCH_MESSAGES_MAX)
     (page, _), headers = await query(request, ListPushTargets(request.query.get("after", ""), limit))
     targets = [_shown(request, each.target) for each in page.targets]
@@ -144,7 +149,9 @@ async def test_push_target(request: web.Request) -> web.Response:
 
 
 def _shown(request: web.Request, target: PushTarget) -> PushTargetOut:
-    shown = target_out(target, _open(request, target))
+    shown = target_out(target, endpoint := _open(request, target))
+    if endpoint and not request[GRANT].allows(Need(Right.MANAGE, target.queue)):
+        shown.url = endpoint.url_without_path
     if not request.config_dict[SETTINGS].push_allow:  # without a pusher, the stored health never changes
         shown.reason = "push is off on this node, which was started without --push-allow"
     return shown
@@ -167,8 +174,8 @@ async def current_endpoint(request: web.Request) -> Endpoint | None:
     return _open(request, target) if target else None
 
 
-async def read_target(request: web.Request) -> PushTargetIn:
-    """Validate a request that sets a target. Raises `Problem`."""
+async def read_target(request: web.Request, *, resolves: bool = True) -> PushTargetIn:
+    """Validate a request that sets a target, and if `resolves`, its URL's addresses. Raises `Problem`."""
     params = await read(request, PushTargetIn)
     _check_secret(params.secret)
     try:
@@ -176,18 +183,18 @@ async def read_target(request: web.Request) -> PushTargetIn:
     except ValueError as error:
         raise invalid("$.headers", str(error), "Correct or remove the header.") from None
     if params.url is not UNSET:
-        await _check_url(request, params.url)
+        await _check_url(request, params.url, resolves=resolves)
     return params
 
 
-async def _check_url(request: web.Request, text: str) -> None:
+async def _check_url(request: web.Request, text: str, *, resolves: bool = True) -> None:
     try:
         url = parse_url(text)
     except ValueError as error:
         raise invalid("$.url", str(error), "Give a URL such as https://app.example/hooks/mail.") from None
     if MASK in (url.password, url.user):
         raise invalid("$.url", "its password is masked", "Give the password, or omit the URL to keep it.")
-    if (refusal := await request.config_dict[SENDER].check_url(url)) is not None:
+    if resolves and (refusal := await request.config_dict[SENDER].check_url(url)) is not None:
         raise Problem(409, "push-not-allowed", "This URL may not be called", f"{refusal.value}.", remedy=ALLOW_REMEDY)
 
 
@@ -247,7 +254,7 @@ async def _change(
 _PATH = "/v1/queues/{queue}/push"
 _ONE = {200: PushTargetOut}
 ROUTES = (
-    Route("GET", "/v1/push-targets", list_push_targets, Right.MANAGE, None, {200: PushTargetsOut}, PAGE),
+    Route("GET", "/v1/push-targets", list_push_targets, Right.LOOK, None, {200: PushTargetsOut}, PAGE),
     Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY]),
     Route("GET", _PATH, get_push_target, Right.MANAGE, None, _ONE, [CONSISTENCY]),
     Route("POST", f"{_PATH}/rotate-secret", rotate_push_secret, Right.MANAGE, SecretRotationIn, _ONE, [KEY]),

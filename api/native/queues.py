@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.aws.sqs.native_settings import check_stored_attributes
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
@@ -16,6 +18,7 @@ from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, re
 from trimaran.api.http.request import MESSAGE_ID_MAX, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
+from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
@@ -140,8 +143,9 @@ async def put_queue(request: web.Request) -> web.Response:
     only_new = request.headers.get("If-None-Match") == "*"
     # A request without a body, such as the result of a failed export, must not reset the settings of an existing queue.
     is_empty = not await read_bytes(request)
+    put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
     try:
-        outcome = (await submit(request, PutQueue(name, settings, only_new=only_new or is_empty))).outcome
+        outcome = (await submit(request, put)).outcome
     except Problem as problem:
         if only_new or problem.slug != QUEUE_EXISTS.replace("_", "-"):
             raise
@@ -178,12 +182,13 @@ async def _change_settings(
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
-        check_settings(name, settings)
+        check_settings(name, settings, info.settings.sqs)
         # Submit the change even if the settings already differ from the expected ones. The request may be a retry,
         # which only the rules can recognise by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)
+        put = PutQueue(name, settings, instead_of=before, by_program=is_from_program(request))
         try:
-            outcome = (await submit(request, PutQueue(name, settings, instead_of=before))).outcome
+            outcome = (await submit(request, put)).outcome
         except Problem as problem:
             if problem.slug != SETTINGS_CHANGED.replace("_", "-") or before != info.settings:
                 raise
@@ -196,8 +201,10 @@ def _given(some: msgspec.Struct) -> dict[str, Any]:
     return {field: value for field, value in msgspec.structs.asdict(some).items() if value is not UNSET}
 
 
-def check_settings(name: str, settings: QueueSettings) -> None:
-    """Raise `Problem` if the settings are invalid for a queue of this name."""
+def check_settings(
+    name: str, settings: QueueSettings, stored_sqs: Mapping[str, str] | None = None, *, is_strict: bool = False
+) -> None:
+    """Raise `Problem` if the settings are invalid for a queue of this name. Members of `stored_sqs` may stay."""
     wrong = setting_out_of_range(settings)
     if wrong is not None:
         field, lowest, highest = wrong
@@ -210,6 +217,7 @@ def check_settings(name: str, settings: QueueSettings) -> None:
     if conflict is not None:
         field, why, remedy = conflict
         raise invalid(f"$.{field}", why, remedy)
+    check_stored_attributes(name, settings, stored_sqs or {}, is_strict=is_strict)
 
 
 def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
@@ -293,10 +301,11 @@ _LAST_ID = in_query(
     {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX},
     "Fail unless this is still the queue's last_id. This protects messages that arrived after you read the queue.",
 )
+_DECLARES = (KEY, OWNER)
 ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
-    Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), [KEY]),
-    Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, [KEY]),
+    Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), _DECLARES),
+    Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, _DECLARES),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),

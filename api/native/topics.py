@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.aws.sns.native_labels import apply_labels, checked_labels
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
 from trimaran.api.http.problem import SERVER, invalid, refused
@@ -24,6 +25,7 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
+from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.filters.patterns import PatternError, split_pattern
@@ -119,6 +121,9 @@ class SubscriptionOut(_Subscribed, kw_only=True):
 
     created: Time
     queue_exists: Annotated[bool, describe("If false, nothing is delivered until the queue is created.")]
+    filter_text: Annotated[str, describe("The filter as JSON text, with all digits of its numbers.")] | UnsetType = (
+        UNSET
+    )
 
 
 class SubscriptionsOut(msgspec.Struct):
@@ -152,11 +157,12 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
         sns_envelope=subscription.enveloped,
         created=timestamp(subscription.created_ms),
         queue_exists=subscription.queue_exists,
+        filter_text=subscription.filter or UNSET,
     )
 
 
-async def read_topic(request: web.Request) -> PutTopic:
-    """Validate a request that creates a topic. Raises `Problem`."""
+async def read_topic(request: web.Request, *, is_strict: bool = False) -> PutTopic:
+    """Validate a request that creates a topic. See `checked_labels` for `is_strict`. Raises `Problem`."""
     topic = queue_name(request, "topic")
     params = await read(request, TopicIn)
     labels = dict(params.labels)
@@ -164,13 +170,15 @@ async def read_topic(request: web.Request) -> PutTopic:
         if not params.fifo:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
-    return PutTopic(topic, params.fifo, labels)
+    labels = checked_labels(labels, fifo=params.fifo, is_strict=is_strict)
+    return PutTopic(topic, params.fifo, labels, by_program=is_from_program(request))
 
 
 async def put_topic(request: web.Request) -> web.Response:
-    """Create a topic."""
+    """Create a topic, or change its labels."""
     put = await read_topic(request)
     outcome = (await submit(request, put)).outcome
+    await apply_labels(request, put)
     return respond(request, TopicPutOut(put.topic, put.fifo, outcome.changed), 201 if outcome.created else 200)
 
 
@@ -215,6 +223,7 @@ async def read_subscription(request: web.Request) -> PutSubscription:
         params.filter_on,
         params.sns_envelope,
         dead_letter_queue=dead_letter_queue or "",
+        by_program=is_from_program(request),
     )
 
 
@@ -266,12 +275,18 @@ _TOPIC = "/v1/topics/{topic}"
 _SUBSCRIPTION = f"{_TOPIC}/subscriptions/{{subscription}}"
 ROUTES = (
     Route("GET", "/v1/topics", list_topics, Right.LOOK, None, {200: TopicsOut}, PAGE),
-    Route("PUT", _TOPIC, put_topic, Right.MANAGE, TopicIn, put_responses(TopicPutOut), [KEY]),
+    Route("PUT", _TOPIC, put_topic, Right.MANAGE, TopicIn, put_responses(TopicPutOut), [KEY, OWNER]),
     Route("GET", _TOPIC, get_topic, Right.LOOK, None, {200: TopicOut}, [CONSISTENCY]),
     Route("DELETE", _TOPIC, delete_topic, Right.MANAGE, None, {204: None}, [KEY]),
     Route("GET", f"{_TOPIC}/subscriptions", list_subscriptions, Right.LOOK, None, {200: SubscriptionsOut}, PAGE),
     Route(
-        "PUT", _SUBSCRIPTION, put_subscription, Right.MANAGE, SubscriptionIn, put_responses(SubscriptionPutOut), [KEY]
+        "PUT",
+        _SUBSCRIPTION,
+        put_subscription,
+        Right.MANAGE,
+        SubscriptionIn,
+        put_responses(SubscriptionPutOut),
+        [KEY, OWNER],
     ),
     Route("GET", _SUBSCRIPTION, get_subscription, Right.LOOK, None, {200: SubscriptionOut}, [CONSISTENCY]),
     Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.MANAGE, None, {204: None}, [KEY]),

@@ -50,6 +50,7 @@ _R1 = "17a314955fe9792391"
 _R3 = "17a314955fe9792393"
 _R4 = "17a314955fe9792394"
 
+_FILE = {"scope": ["hook*"], "file_settings": ["lease_ms"]}
 _DIGEST = {
     "cron": "0 9 * * MON-FRI",
     "time_zone": "Europe/Berlin",
@@ -418,6 +419,12 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /v1/topics/news/subscriptions/all/check", {"queue": "hooks"}, 204),
     Example("POST /v1/schedules/daily/check", {"queue": "hooks", "cron": "0 9 * * *", "message": {"body": "go"}}),
     Example("POST /v1/quotas/shop-*/check", {"queues": 50}, 204),
+    # --- owners -------------------------------------------------------------------------------------------------------
+    Example("PUT /v1/owners/queue:hooks", _FILE, 204),
+    Example(
+        "GET /v1/owners",
+        response={"owners": [{"resource": "queue:hooks", **_FILE, "by_program": False, "program_settings": []}]},
+    ),
     # --- the simple API -----------------------------------------------------------------------------------------------
     Example("POST /send_message", {"message": "Hello, world!"}, 201, {"message_id": 1, "timestamp": _AT}),
     Example(

@@ -353,6 +353,7 @@ class SubscriptionOut(TypedDict):
     sns_envelope: bool
     created: str
     queue_exists: bool
+    filter_text: NotRequired[str]
 
 
 class SubscriptionsOut(TypedDict):
@@ -471,7 +472,21 @@ class QuotaPutOut(TypedDict):
 
 class PushCheckOut(TypedDict):
     differences: list[str]
+    not_compared: NotRequired[list[str]]
+    rotation_refused: NotRequired[bool]
 
 
 class ScheduleCheckOut(TypedDict):
     settings: dict[str, Any]
+
+
+class OwnerOut(TypedDict):
+    resource: str
+    scope: list[str]
+    file_settings: list[str]
+    by_program: bool
+    program_settings: list[str]
+
+
+class OwnersOut(TypedDict):
+    owners: list[OwnerOut]

@@ -54,6 +54,7 @@ class WorkflowSummaryOut(TypedDict):
 class WorkflowsOut(TypedDict):
     workflows: list[WorkflowSummaryOut]
     next: NotRequired[int]
+    omitted: NotRequired[int]
 
 
 class WorkflowOut(TypedDict):

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
+import pytest
 from aiohttp import ClientSession
 
 from tests.api.fake_client import Gateway, gateway
@@ -105,6 +106,13 @@ async def test_chunked_body_is_reserved_as_it_arrives() -> None:
                 assert answer.status == status
         assert (await ask(node, "GET", "/v1/queues/jobs"))["ready"] == 1, "it is read once, and known again"
         assert node.budget.held == 0
+
+
+@pytest.mark.parametrize("head", [b"GET /healthz?%b HTTP/1.1", b"GET /healthz HTTP/1.1\r\nX: %b"])
+async def test_one_line_may_fill_the_head(head: bytes) -> None:
+    async with gateway() as node, connected(node.port) as (reader, writer):
+        writer.write(head % (b"x" * 16_000) + b"\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        assert (await until_closed(reader)).startswith(b"HTTP/1.1 200 ")
 
 
 async def test_oversized_head_is_refused() -> None:

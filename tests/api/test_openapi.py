@@ -67,6 +67,8 @@ def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
         found = {first or second for first, second in READS_QUERY.findall(source)}
         if "await query(" in source:
             found.add("consistency")
+        if "await _check(" in source:
+            found.add("read_only")
         parameters = DESCRIBED["paths"][route.resource.canonical][route.method.lower()]["parameters"]
         assert found == {each["name"] for each in parameters if each["in"] == "query"}, route
         read += len(found)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 import pytest
 
@@ -52,28 +51,12 @@ async def test_redrive_policy_is_set_returned_and_removed(sqs: Caller, monkeypat
     assert (await refused(sqs, "ListDeadLetterSourceQueues", QueueUrl="nope"))[1].endswith("NonExistentQueue")
 
 
-@pytest.mark.parametrize(
-    ("settings", "attributes", "error_text"),
-    [
-        (
-            {"fifo": True},
-            {"ContentBasedDeduplication": "true"},
-            "setting dedup_by: deduplication is off because dedup_window_ms is 0",
-        ),
-        (
-            {"fifo": True, "dead_letter_queue": "dead.fifo", "attempts_max": 3, "on_expiry": "dead_letter"},
-            {"RedrivePolicy": ""},
-            "setting on_expiry: there is no dead_letter_queue to move expired messages to",
-        ),
-    ],
-    ids=["dedup_by", "on_expiry"],
-)
-async def test_conflict_with_a_native_setting_names_that_setting(
-    sqs: Caller, settings: dict[str, Any], attributes: dict[str, str], error_text: str
-) -> None:
+async def test_conflict_with_a_native_setting_names_that_setting(sqs: Caller) -> None:
+    settings = {"fifo": True, "dead_letter_queue": "dead.fifo", "attempts_max": 3, "on_expiry": "dead_letter"}
+    error_text = "setting on_expiry: there is no dead_letter_queue to move expired messages to"
     assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/dead.fifo", {"fifo": True})).status == 201
     assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/q.fifo", settings)).status == 201
-    result = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
+    result = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes={"RedrivePolicy": ""})
     assert result == (400, "InvalidAttributeValue", f"The value conflicts with the queue's {error_text}.")
 
 

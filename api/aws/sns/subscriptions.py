@@ -60,8 +60,8 @@ async def subscribe(call: Call, request: shapes.Subscribe) -> shapes.Subscriptio
         target = await http_subscriptions.subscribe(call, location.topic_arn(topic), queue, url, attributes)
         is_withheld = target.is_pending and not request.return_subscription_arn
         return shapes.SubscriptionArn(subscription_arn="pending confirmation" if is_withheld else arn)
-    new = with_attributes(PutSubscription(topic, name, queue, enveloped=True, instead_of=0, early=True), attributes)
-    outcome = (await call.submit(new)).outcome
+    new = PutSubscription(topic, name, queue, enveloped=True, instead_of=0, early=True, by_program=True)
+    outcome = (await call.submit(with_attributes(new, attributes))).outcome
     if isinstance(outcome, Refused):
         if outcome.code != refusals.SUBSCRIPTION_CHANGED:
             raise refused(outcome)
@@ -136,6 +136,7 @@ async def set_subscription_attributes(call: Call, request: shapes.SetSubscriptio
         instead_of=found.version,
         dead_letter_queue=found.dead_letter_queue,
         early=True,
+        by_program=True,
     )
     await do(call, with_attributes(current, {request.attribute_name: text}))
 

@@ -38,9 +38,8 @@ async def create_topic(call: Call, request: shapes.CreateTopic) -> shapes.TopicA
     """Create a topic, or return the existing one if it has at least the given attributes and tags."""
     labels = check_topic(request)
     labels.pop("FifoTopic", None)  # the topic's name already says whether it is FIFO
-    outcome = await do(
-        call, PutTopic(request.name, is_fifo(request.name), labels | _labels(request.tags or []), when="new")
-    )
+    put = PutTopic(request.name, is_fifo(request.name), labels | _labels(request.tags or []), "new", by_program=True)
+    outcome = await do(call, put)
     if not outcome.created:
         found = await find_topic(call, request.name)
         if not has_labels(found, labels, call.location):
@@ -91,7 +90,7 @@ async def set_topic_attributes(call: Call, request: shapes.SetTopicAttributes) -
 
 
 async def _put_labels(call: Call, topic: str, labels: dict[str, str]) -> None:
-    await do(call, PutTopic(topic, is_fifo(topic), labels, when="there"))
+    await do(call, PutTopic(topic, is_fifo(topic), labels, when="there", by_program=True))
 
 
 # --- policies ---------------------------------------------------------------------------------------------------------
@@ -115,7 +114,8 @@ async def _edit_policy(call: Call, arn: str, edit: Callable[[str, str], str]) ->
         attributes = attributes_of(topic, call.location.at(arn))
         labels = {"Policy": edit(attributes["Policy"], attributes["TopicArn"])}
         expected = {"Policy": topic.labels.get("Policy", "")}
-        outcome = (await call.submit(PutTopic(name, topic.fifo, labels, "there", expected_labels=expected))).outcome
+        put = PutTopic(name, topic.fifo, labels, "there", expected_labels=expected, by_program=True)
+        outcome = (await call.submit(put)).outcome
         if not isinstance(outcome, Refused):
             return
         # Level 7 does not support `expected_labels`, so store the policy unconditionally.
@@ -148,14 +148,19 @@ async def tag_resource(call: Call, request: shapes.TagResource) -> shapes.Tagged
     found = await _find_resource(call, request.resource_arn)
     if len(_tags(found).keys() | {tag.key for tag in request.tags}) > TAGS_MAX:
         raise sns("TagLimitExceededException", "Could not complete request: tag quota of per resource exceeded")
-    await do(call, PutTopic(found.topic, found.fifo, _labels(request.tags), when="there"))
+    await do(call, PutTopic(found.topic, found.fifo, _labels(request.tags), when="there", by_program=True))
     return shapes.Tagged()
 
 
 async def untag_resource(call: Call, request: shapes.UntagResource) -> shapes.Tagged:
     """Remove tags from a topic. Unknown keys are ignored."""
     found = await _find_resource(call, request.resource_arn)
-    await do(call, PutTopic(found.topic, found.fifo, {TAG_PREFIX + key: "" for key in request.tag_keys}, when="there"))
+    await do(
+        call,
+        PutTopic(
+            found.topic, found.fifo, {TAG_PREFIX + key: "" for key in request.tag_keys}, when="there", by_program=True
+        ),
+    )
     return shapes.Tagged()
 
 

@@ -60,7 +60,8 @@ def without_permission(policy: str, arn: str, label: str) -> str:
 
 
 def _read(policy: str, arn: str) -> Policy:
-    """Decode a stored policy, which is known to be a JSON object, or create an empty one."""
-    if not policy:
+    """Decode a stored policy. One that is missing, or that release 0.3.0 stored unchecked, counts as empty."""
+    try:
+        return Policy(msgspec.json.decode(policy, type=dict[str, Any]))
+    except (msgspec.MsgspecError, RecursionError):
         return Policy({"Version": VERSION, "Id": f"{arn}/SQSDefaultPolicy"})
-    return Policy(msgspec.json.decode(policy, type=dict[str, Any]))

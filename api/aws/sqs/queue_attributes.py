@@ -55,7 +55,7 @@ SOURCE_QUEUES_MAX = 10
 MAX_RECEIVES = (1, 1000)
 
 _INTEGER = re.compile(r"[+-]?\d{1,12}", re.ASCII)
-_SETTINGS = {
+SETTINGS = {
     "DelaySeconds": ("delay_ms", SECOND_MS),
     "MaximumMessageSize": ("body_bytes_max", 1),
     "MessageRetentionPeriod": ("retention_ms", SECOND_MS),
@@ -178,6 +178,13 @@ def _normalise(name: str, text: str, fifo: bool) -> str:
             return text
 
 
+def is_bookkeeping(name: str, text: str) -> bool:
+    """Whether a member of the setting `sqs` is one that `with_attributes` stores beside the native settings."""
+    if name == _OWN_DEAD_LETTERS:
+        return _INTEGER.fullmatch(text) is not None
+    return (name, text) == ("RedriveAllowPolicy", _ALLOW_ALL)
+
+
 def _policy(text: str) -> str:
     """Check that a policy is a JSON object within the size limit, and return it unchanged."""
     if text and (len(text.encode()) > POLICY_BYTES_MAX or _read(text, dict[str, Any]) is None):
@@ -290,6 +297,7 @@ def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, s
                 pass  # the queue's name already says whether it is FIFO
             case "ContentBasedDeduplication":
                 changes["dedup_by"] = "content" if text == "true" else "required_id"
+                changes["dedup_window_ms"] = settings.dedup_window_ms or DEDUP_WINDOW_MS
             case "DeduplicationScope":
                 changes["dedup_scope"] = "group" if text == "messageGroup" else "queue"
             case "RedrivePolicy":
@@ -299,8 +307,8 @@ def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, s
                 changes |= {"dead_letter_queue": None, "attempts_max": 0} if is_own else {}
                 changes |= {} if is_own else {"dead_letter_queue": target, "attempts_max": count}
                 stored[_OWN_DEAD_LETTERS] = str(count) if is_own else ""
-            case _ if name in _SETTINGS:
-                setting, unit = _SETTINGS[name]
+            case _ if name in SETTINGS:
+                setting, unit = SETTINGS[name]
                 changes[setting] = int(text) * unit
             case "RedriveAllowPolicy":
                 changes["dead_letters_from"] = _allowed_sources(text)
@@ -370,7 +378,9 @@ def attributes_of(info: QueueInfo, location: Location = DEFAULT_LOCATION) -> dic
     }
     if "KmsMasterKeyId" in settings.sqs:
         attributes["KmsDataKeyReusePeriodSeconds"] = _STORED_ONLY["KmsDataKeyReusePeriodSeconds"]
-    attributes |= {name: str(getattr(settings, setting) // unit) for name, (setting, unit) in _SETTINGS.items()}
+    if settings.sqs.get("KmsMasterKeyId"):
+        attributes["SqsManagedSseEnabled"] = "false"
+    attributes |= {name: str(getattr(settings, setting) // unit) for name, (setting, unit) in SETTINGS.items()}
     if settings.dead_letter_queue is not None and settings.attempts_max:
         policy = RedrivePolicy(location.queue_arn(settings.dead_letter_queue), settings.attempts_max)
         attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()

@@ -61,7 +61,7 @@ async def create_queue(call: Call, request: shapes.CreateQueue) -> shapes.QueueU
     if found is None:
         await _check_target(call, given)
         try:
-            await call.do(PutQueue(name, settings, only_new=True, pause=call.pauses))
+            await call.do(PutQueue(name, settings, only_new=True, pause=call.pauses, by_program=True))
         except AwsError as error:
             if error.shape != "QueueNameExists":
                 raise
@@ -118,7 +118,8 @@ async def _update_settings(call: Call, name: str, update: Callable[[QueueSetting
         found = await _get(call, name)
         settings = await update(found.settings)
         retroactive = settings.fifo and call.context.level >= RETROACTIVE_DELAY_LEVEL
-        reply = await call.submit(PutQueue(name, settings, instead_of=found.settings, retroactive_delay=retroactive))
+        put = PutQueue(name, settings, instead_of=found.settings, retroactive_delay=retroactive, by_program=True)
+        reply = await call.submit(put)
         if not isinstance(reply.outcome, Refused):
             return
         if reply.outcome.code != refusals.SETTINGS_CHANGED or not left:

@@ -17,7 +17,7 @@ from trimaran.api.aws.sqs.message_format import (
     reject_for_queue_type,
     size_of,
 )
-from trimaran.api.aws.sqs.queue_attributes import INTEGERS
+from trimaran.api.aws.sqs.queue_attributes import DEDUP_WINDOW_MS, INTEGERS
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import GetQueue
@@ -36,7 +36,8 @@ async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
     queue = queue_of_url(request.queue_url)
     options = _options(queue, request)
     message = encode_message(request, call.trace)
-    operation = Send(queue, 1, [] if options == _PLAIN else [Run(1, options)], _counted_sizes([message]))
+    runs = [] if options == _PLAIN else [Run(1, options)]
+    operation = Send(queue, 1, runs, _counted_sizes([message]), _dedup_window_ms(queue))
     ids = await call.context.message_ids()
     sent = (await call.do(operation, encode_block([message[:2]]), call.idempotency_key(queue))).outcome
     message_id, sent_ms = next(_ids_and_times(sent))
@@ -47,6 +48,11 @@ async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
         md5_of_system_attributes=message.md5_of_system_attributes,
         sequence_number=ids.queue_sequence(message_id, sent_ms) if is_fifo(queue) else None,
     )
+
+
+def _dedup_window_ms(queue: str) -> int:
+    """Return the window of a FIFO queue that was created without one, natively or from a definitions file."""
+    return DEDUP_WINDOW_MS if is_fifo(queue) else 0
 
 
 def _counted_sizes(messages: list[EncodedMessage]) -> list[int]:
@@ -136,7 +142,7 @@ async def _send_all(
         runs = [Run(1, messages[entry_id][1]) for entry_id in pending]
         plain = all(run.options is _PLAIN for run in runs)
         counted = _counted_sizes([messages[entry_id][0] for entry_id in pending])
-        operation = Send(queue, len(pending), [] if plain else runs, counted)
+        operation = Send(queue, len(pending), [] if plain else runs, counted, _dedup_window_ms(queue))
         outcome = (await call.submit(operation, block, call.idempotency_key(f"{queue} {len(pending)}"))).outcome
         if isinstance(outcome, Sent):
             return dict(zip(pending, _ids_and_times(outcome), strict=True))

@@ -80,6 +80,7 @@ class WorkflowsOut(msgspec.Struct):
 
     workflows: list[WorkflowSummaryOut]
     next: Next | UnsetType = UNSET
+    omitted: Annotated[Count, describe("The page's workflows that the access key cannot see.")] | UnsetType = UNSET
 
 
 async def list_workflows(request: web.Request) -> web.Response:
@@ -90,7 +91,8 @@ async def list_workflows(request: web.Request) -> web.Response:
     start = integer(request, "start", START_MAX, 0, START_MAX)
     page = (await submit(request, ListWorkflows(queue_name(request), limit, status, start))).outcome
     visible = [_summary(each) for each in page.workflows if all(map(request[GRANT].sees, each.queues))]
-    return respond(request, WorkflowsOut(visible, UNSET if page.resume is None else page.resume))
+    omitted = len(page.workflows) - len(visible)
+    return respond(request, WorkflowsOut(visible, UNSET if page.resume is None else page.resume, omitted or UNSET))
 
 
 async def get_workflow(request: web.Request) -> web.Response:
