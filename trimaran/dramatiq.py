@@ -59,6 +59,11 @@ class TrimaranBroker(Broker):
         """Return the Trimaran queue for a dramatiq queue name."""
         return self.client.queue(sanitize_name(name))
 
+    def _declared(self, name: str) -> Queue[Any]:
+        queue = self.queue(name)
+        LOOP.run(queue.core.declare())
+        return queue
+
     def declare_queue(self, queue_name: str) -> None:
         """Register a queue. It is created on first use, so that actors can be imported without a cluster."""
         if queue_name not in self.queues:
@@ -79,7 +84,7 @@ class TrimaranBroker(Broker):
         try:
             queue.send(body, **options)
         except NotFound:
-            queue.create().send(body, **options)
+            self._declared(message.queue_name).send(body, **options)
         self.emit_after("enqueue", message, delay)
         return message
 
@@ -89,7 +94,7 @@ class TrimaranBroker(Broker):
 
     def flush(self, queue_name: str) -> None:
         """Delete all messages of a queue."""
-        self.queue(queue_name).create().purge()
+        self._declared(queue_name).purge()
 
     def flush_all(self) -> None:
         """Delete all messages of all declared queues."""
@@ -99,7 +104,7 @@ class TrimaranBroker(Broker):
     def join(self, queue_name: str, *, timeout: int | None = None) -> None:
         """Wait until a queue is empty except for dead letters. Raises `QueueJoinTimeout` after `timeout` ms."""
         until_ms = None if timeout is None else current_millis() + timeout
-        queue = self.queue(queue_name).create()
+        queue = self._declared(queue_name)
         while (now := queue.info())["ready"] + now["leased"] + now["delayed"]:
             if until_ms is not None and current_millis() >= until_ms:
                 raise QueueJoinTimeout(queue_name)

@@ -140,7 +140,7 @@ class Channel(Topology):
             self._notify(error)
 
     async def _restore(self) -> None:
-        """Bring back a queue that expired although it has a consumer, because this process could not poll it.
+        """Bring back a queue that was deleted, or that expired because this process could not poll it.
 
         An error would make Celery reconnect, and so release the tasks that it is running.
         """

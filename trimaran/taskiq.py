@@ -67,7 +67,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
     async def startup(self) -> None:
         """Create the queue if it does not exist."""
         await super().startup()
-        await self.queue.create()
+        await self.queue.declare()
 
     async def shutdown(self) -> None:
         """Wait for pending acks, release all unsettled messages, and close the connections."""
@@ -87,7 +87,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         try:
             await self.queue.send(body, **options)
         except NotFound:
-            await (await self.queue.create()).send(body, **options)
+            await (await self.queue.declare()).send(body, **options)
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
@@ -189,7 +189,7 @@ class TrimaranResults(AsyncResultBackend[Any]):
         try:
             await self._late.send(note, key=task_id)
         except NotFound:
-            await self._late.create(history=(await self._broker.queue.info())["settings"]["history_ms"] / 1000)
+            await self._late.declare(history=(await self._broker.queue.info())["settings"]["history_ms"] / 1000)
             await self._late.send(note, key=task_id)
         # An ack with a note stores the result. Workers may ack each other's results, and taking two also clears those
         # that a crashed worker left.

@@ -158,6 +158,18 @@ async def test_retry_after_beyond_the_retry_timeout_raises_too_many_requests() -
             await client.queue("q").send("x")
 
 
+async def test_rate_limit_is_not_logged_as_an_outage(caplog, monkeypatch) -> None:
+    monkeypatch.setattr("trimaran.client.nodes.LOG_OUTAGE_AFTER_S", -1.0)
+    responses = [web.json_response({}), web.Response(status=429, headers={"Retry-After": "a while"})]
+
+    async def busy(request: web.BaseRequest) -> web.Response:
+        return responses.pop()
+
+    async with other_server(busy) as url, AsyncClient(url, stream=False) as client:
+        await client.request("GET", "/v1/queues")
+    assert "the cluster limits the rate of requests" in caplog.text
+
+
 async def test_outage_is_logged_once(
     closed_url: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

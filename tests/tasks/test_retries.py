@@ -36,6 +36,30 @@ async def test_attempts_of_each_task_are_honoured_on_a_shared_queue():
         assert predictions == [True] * ((count or 5) - 1) + [False]
 
 
+@pytest.mark.parametrize(
+    ("stored", "given", "runs"),
+    [({}, {}, 5), ({"backoff": {"base_ms": 1000}}, {}, 7), ({}, {"attempts_max": 0}, None)],
+)
+async def test_queue_without_a_retry_policy_gets_the_default_one_from_its_worker(stored, given, runs):
+    app = App(queues={"tasks": given})
+    predictions = []
+
+    @app.task
+    async def fail():
+        predictions.append(current_task().will_retry(ValueError()))
+        if len(predictions) < 7:
+            raise ValueError
+
+    async with InMemoryCluster(app) as client:
+        await client.request("PUT", "/v1/queues/tasks", stored)
+        await fail.aenqueue()
+        await client.run_until_idle()
+        assert len(predictions) == (1 if runs else 7)
+        await client.run_until_idle(delayed=True)
+        assert (await client.queue("tasks").info())["dead"] == (runs == 5)
+    assert predictions == ([True] * 4 + [False] if runs == 5 else [True] * 7)
+
+
 async def test_attempts_raise_the_limit_of_an_existing_queue_for_that_task_only():
     async with InMemoryCluster() as client:
         queue = await client.queue("tasks", str).create(attempts_max=3, tags={"team": "a"})

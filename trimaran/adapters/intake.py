@@ -56,7 +56,7 @@ class Intake:
 
     async def start(self, framework: str = "the framework") -> None:
         """Create the queue if it does not exist, and start fetching. Warnings name the `framework`."""
-        await self._queue.create()
+        await self._queue.declare()
         info = await self._queue.info()
         warn_about_rules(framework, info)
         await self._prefetcher.resume(self._prefetch)
@@ -124,7 +124,7 @@ class Intake:
                 log.warning("receiving from %s failed, retrying: %s", self._queue.name, error)
                 if isinstance(error, NotFound):
                     with suppress(TrimaranError):
-                        await self._queue.create()
+                        await self._queue.declare()
                 self._interruption = None
             await self.refill()
             await self._prefetcher.release_surplus()

@@ -1,6 +1,8 @@
 """The part of a kombu channel that declares and deletes queues, exchanges and bindings."""
 
+import asyncio
 import atexit
+import logging
 import os
 import re
 import sys
@@ -18,8 +20,9 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 from trimaran.adapters.amqp_arguments import queue_settings, warn_ignored, warn_once
 from trimaran.adapters.intake import lease_of
 from trimaran.adapters.queue_rules import warn_celery_about_rules
+from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
-from trimaran.client.errors import APIError, NotFound, TrimaranError
+from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError
 from trimaran.client.names import sanitize_name
 
 NO_KEY = "-"
@@ -28,12 +31,14 @@ LITERAL_KEY = "amqp-routing-key"
 """The attribute that repeats a routing key with `*` or `#`. No pattern matches only that key, but a filter does."""
 EXPIRY = "delete_unused_after"
 RENEWAL_INTERVAL_MAX_S = 60.0
+MISSING_QUEUE_INTERVAL_S = 2.0
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
 _DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
 """Queues that end with a process, by process id and name, each with a function that creates a client for it."""
 _EXITING = threading.Event()
 """Set before those queues are deleted, so that their consumers do not create them again."""
+log = logging.getLogger("trimaran")
 
 
 def has_wildcards(routing_key: str) -> bool:
@@ -50,8 +55,8 @@ class Topology(virtual.Channel):
         self._prefix: str = connection.client.transport_options.get("queue_name_prefix", "")
         self._temporary: set[str] = set()
         """Queues that are deleted when their consumer is cancelled."""
-        self._expiring: dict[str, dict[str, Any]] = {}
-        """The settings of the declared queues that the cluster deletes when they are unused."""
+        self._restorable: dict[str, dict[str, Any]] = {}
+        """The settings of the declared queues that their consumer creates again: expiring ones, and Celery's."""
         self._bounded: set[str] = set()
         """The cluster's names of the queues that were declared with a maximum length."""
         self._renewed_s: dict[str, float] = {}
@@ -94,8 +99,8 @@ class Topology(virtual.Channel):
             ready -= self._purge(queue)  # Discard the messages of a previous owner that died.
         if arguments and (arguments.get("x-max-length") or arguments.get("x-max-length-bytes")):
             self._bounded.add(self._queue(queue).name)
-        if EXPIRY in settings:
-            self._expiring[queue] = settings
+        if EXPIRY in settings or _is_celery_task_queue(queue):
+            self._restorable[queue] = settings
         if exclusive or auto_delete:
             self._temporary.add(queue)
         if exclusive:
@@ -107,11 +112,12 @@ class Topology(virtual.Channel):
     def _create(self, queue: str, settings: dict[str, Any]) -> None:
         """Create a queue. A cluster below level 8, or a node of an earlier release, gets it without its expiry."""
         try:
-            self._queue(queue).create(**settings)
+            LOOP.run(self._queue(queue).core.declare(**settings))
         except APIError as rejection:
             if rejection.error_type != "upgrade-not-finished" and EXPIRY not in str(rejection.problem):
                 raise
-            self._queue(queue).create(**{name: value for name, value in settings.items() if name != EXPIRY})
+            lasting = {name: value for name, value in settings.items() if name != EXPIRY}
+            LOOP.run(self._queue(queue).core.declare(**lasting))
             warn_once("Queues with `expires` are not deleted when unused until the cluster's upgrade is finished.")
         self._renewed_s[queue] = time.monotonic()
 
@@ -120,17 +126,21 @@ class Topology(virtual.Channel):
         now_s = time.monotonic()
         renewed_s = self._renewed_s.get(queue)
         if renewed_s is None or now_s - renewed_s >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
-            self._queue(queue).create(delete_unused_after=expiry_s)
+            LOOP.run(self._queue(queue).core.declare(delete_unused_after=expiry_s))
             self._renewed_s[queue] = now_s
 
     async def _declare_again(self, queue: str) -> None:
-        """Create a missing queue if it was declared with an expiry. Raises `NotFound` for other missing queues."""
+        """Create a missing queue if it is restorable. Raises `NotFound` for other missing queues."""
         try:
             await self._queue(queue).core.info()
         except NotFound:
-            if queue not in self._expiring or _EXITING.is_set():
+            if queue not in self._restorable or _EXITING.is_set():
                 raise
-            await self._queue(queue).core.create(**self._expiring[queue])
+            try:
+                await self._queue(queue).core.declare(**self._restorable[queue])
+            except AccessDenied:
+                log.warning("queue %s was deleted, and this access key cannot create it: waiting for it", queue)
+                await asyncio.sleep(MISSING_QUEUE_INTERVAL_S)
 
     def _delete_at_exit(self, queue: str) -> None:
         """Delete a queue when this process ends. An AMQP broker would notice that the connection has closed."""
@@ -148,7 +158,7 @@ class Topology(virtual.Channel):
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
         self._bounded.discard(self._queue(queue).name)
-        for known in (self._expiring, self._renewed_s, self._infos):
+        for known in (self._restorable, self._renewed_s, self._infos):
             known.pop(queue, None)
 
     def _info(self, queue: str) -> dict[str, Any] | None:
@@ -186,7 +196,10 @@ class Topology(virtual.Channel):
         warn_ignored("exchange", options.get("arguments"))
         if type not in ("direct", "topic", "fanout"):
             warn_once(f"Trimaran has no {type} exchanges: {exchange} routes like a topic exchange.")
-        self._client.request("GET" if passive else "PUT", self._topic(exchange), None if passive else {})
+        if passive:
+            self._client.request("GET", self._topic(exchange))
+        else:
+            self._put(self._topic(exchange), {})
         self.state.exchanges[exchange] = {"type": type, "table": []}
 
     def exchange_delete(self, exchange: str, **_: Any) -> None:
@@ -209,14 +222,14 @@ class Topology(virtual.Channel):
             params |= {"pattern": "#", "filter": {LITERAL_KEY: [routing_key]}}
         path = self._subscription(queue, exchange, routing_key)
         try:
-            self._client.request("PUT", path, params)
+            self._put(path, params)
         except APIError as rejection:
             # A failed binding stops a Celery worker, so warn about the queue's rules now.
             if (info := self._infos.get(queue)) and info["settings"]["fifo"]:
                 warn_celery_about_rules(info)
             if rejection.error_type != "subscription-limit" or not self._delete_stale_bindings(exchange):
                 raise
-            self._client.request("PUT", path, params)
+            self._put(path, params)
         self.state.binding_declare(queue, exchange, routing_key, arguments)
 
     def _delete_stale_bindings(self, exchange: str) -> bool:
@@ -243,6 +256,9 @@ class Topology(virtual.Channel):
             self._client.request("DELETE", self._subscription(queue, exchange, routing_key))
         self.state.binding_delete(queue, exchange, routing_key)
 
+    def _put(self, path: str, params: dict[str, Any]) -> None:
+        LOOP.run(self._client.core.nodes.request("PUT", path, params, by_program=True))
+
     def _topic(self, exchange: str) -> str:
         return f"/v1/topics/{sanitize_name(self._prefix + exchange)}"
 
@@ -250,10 +266,18 @@ class Topology(virtual.Channel):
         return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
 
 
+def _celery_apps() -> list[Any]:
+    return list(getattr(sys.modules.get("celery._state"), "_get_active_apps", tuple)())
+
+
+def _is_celery_task_queue(queue: str) -> bool:
+    """Return whether a Celery application of this process has the queue. Its worker would exit if it were missing."""
+    return any(queue in app.amqp.queues for app in _celery_apps() if "amqp" in vars(app))
+
+
 def _is_celery_reply_queue(queue: str) -> bool:
     """Return whether this is the queue in which `rpc://` collects this thread's results. No other process reads it."""
-    active_apps = getattr(sys.modules.get("celery._state"), "_get_active_apps", tuple)
-    return any(app.thread_oid == queue for app in list(active_apps()))
+    return any(app.thread_oid == queue for app in _celery_apps())
 
 
 @atexit.register

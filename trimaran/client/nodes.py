@@ -145,6 +145,7 @@ class Nodes:
         idempotency_key: str | None = None,
         deduplicate: bool = True,
         only_new: bool = False,
+        by_program: bool = False,
         trace: dict[str, str] | None = None,
         response_timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> Response:
@@ -157,6 +158,7 @@ class Nodes:
             idempotency_key: Identifies the request across the caller's own retries. Defaults to a random key.
             deduplicate: Whether to send an idempotency key. Requests on receipts are safe to repeat without one.
             only_new: Whether to fail if the resource already exists.
+            by_program: Whether definitions files must leave the created resource and the changed settings alone.
             trace: W3C Trace Context headers.
             response_timeout_s: How long to wait for each node's response.
 
@@ -176,6 +178,8 @@ class Nodes:
         )
         if only_new:
             request.headers["If-None-Match"] = "*"
+        if by_program:
+            request.headers["Trimaran-Owner"] = "program"
         return await self.perform(request)
 
     def prepare(
@@ -248,9 +252,8 @@ class Nodes:
                 raise failure.final_error(failures, self.retry_timeout_s, "unknown" if is_repeat else "not_done")
             if LOG_OUTAGE_AFTER_S < elapsed_s < self.retry_timeout_s and not self._has_logged_outage:
                 self._has_logged_outage = True
-                log.warning(
-                    "the cluster is unavailable; retrying for up to %g s. %s: %s", self.retry_timeout_s, url, failure
-                )
+                cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
+                log.warning("%s; retrying for up to %g s. %s: %s", cause, self.retry_timeout_s, url, failure)
             await asyncio.sleep(pause_s)
 
     def tls_context(self) -> ssl.SSLContext:

@@ -66,14 +66,20 @@ class AsyncQueue(BaseQueue[T], Aliased):
         Returns:
             This queue handle.
         """
-        params = encode_settings(settings)
+        return await self._create(encode_settings(settings), by_program=False)
+
+    async def declare(self, **settings: Unpack[Settings]) -> Self:
+        """Internal: like `create`, for a task framework. Definitions files leave the queue and these settings alone."""
+        return await self._create(encode_settings(settings), by_program=True)
+
+    async def _create(self, params: dict[str, Any], *, by_program: bool) -> Self:
         try:
-            await self.client.nodes.request("PUT", self.path, params, only_new=True)
+            await self.client.nodes.request("PUT", self.path, params, only_new=True, by_program=by_program)
         except Conflict as rejection:
             if rejection.error_type != "queue-exists":
                 raise
             if params:
-                await self.client.nodes.request("PATCH", self.path, params)
+                await self.client.nodes.request("PATCH", self.path, params, by_program=by_program)
         except Full:  # A consumer that declares its queue must still start, because only consumers free space.
             with suppress(NotFound):
                 if _includes((await self.info())["settings"], params):

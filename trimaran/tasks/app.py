@@ -22,7 +22,7 @@ from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.redefinition import Origin, current_origin, has_same_global_name
-from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS, AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
 from trimaran.tasks.sending import send_batch, send_call
 from trimaran.tasks.signature import CallBody
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
@@ -42,7 +42,7 @@ T = TypeVar("T")
 W = TypeVar("W", bound=WorkerHook)
 F = TypeVar("F", bound=FailureHook)
 DEFAULT_QUEUE_SETTINGS: Settings = {
-    "attempts_max": 5,
+    "attempts_max": DEFAULT_ATTEMPTS,
     "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 600_000, "jitter_percent": 20},
 }
 """Default settings for new task queues. They stop a task that always fails from being retried forever."""
@@ -375,7 +375,7 @@ class App(Aliased):
         given = self.queues.get(queue.name, {})
         params = encode_settings({**DEFAULT_QUEUE_SETTINGS, **given})
         try:
-            await queue.client.nodes.request("PUT", queue.path, params, only_new=True)
+            await queue.client.nodes.request("PUT", queue.path, params, only_new=True, by_program=True)
         except AccessDenied:  # This access key cannot create queues. The request below checks that the queue exists.
             pass
         except Full as rejection:  # A worker must still start, because only workers free space.
@@ -389,9 +389,9 @@ class App(Aliased):
             if rejection.error_type != "queue-exists":
                 raise
             if given:
-                await queue.create(**given)
+                await queue.declare(**given)
         needed = [task.retry.attempts or 0 for task in self.tasks.values() if task.queue == queue.name]
-        self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0))
+        self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0), given)
 
 
 async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:

@@ -178,7 +178,9 @@ class Execution:
         known = self._app.attempt_limits
         if not isinstance(error, DeadLetter):
             with suppress(TrimaranError):
-                known[message.queue.name] = await read_limits(message.queue)
+                known[message.queue.name] = await read_limits(
+                    message.queue, self._app.queues.get(message.queue.name, {})
+                )
         limits = known.get(message.queue.name, AttemptLimits())
         if 0 < limits.highest <= message.attempt < (policy.attempts or 0):
             reason += f" (the queue's attempts_max={limits.highest} is below the task's attempts={policy.attempts})"
@@ -187,7 +189,7 @@ class Execution:
                 await message.dead_letter(reason)
                 self.outcome = "failed"
             else:
-                await message.nack(reason, delay=policy.delay_s(message.attempt))
+                await message.nack(reason, delay=policy.delay_s(message.attempt, limits.backoff_s))
                 self.outcome = "retry"
         except TrimaranError as failure:
             log.warning("could not settle %r from %s; it may be redelivered: %s", message, message.queue.name, failure)

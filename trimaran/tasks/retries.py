@@ -3,6 +3,9 @@
 The cluster dead-letters a message at the queue's `attempts_max`, and the worker enforces lower limits. For a task that
 needs more attempts, the worker raises the queue's limit. It keeps the former limit in a tag of the queue, so that tasks
 without their own `attempts` are not affected.
+
+A queue that has neither `attempts_max` nor `backoff` would retry a failing task forever and without a pause. The worker
+then applies the policy of a new task queue itself.
 """
 
 from __future__ import annotations
@@ -18,6 +21,8 @@ from trimaran.client.options import Duration, milliseconds
 
 ATTEMPTS_MAX = 1000
 """The highest `attempts_max` of a queue."""
+DEFAULT_ATTEMPTS = 5
+DEFAULT_BACKOFF_S = 1.0
 BACKOFF_MAX_S = 600.0
 """A doubling backoff stops growing at this delay."""
 DELAY_MAX_S = 366 * 24 * 3600.0
@@ -37,12 +42,28 @@ class AttemptLimits(NamedTuple):
     highest: int = 0
     default: int = 0
 
+    @property
+    def backoff_s(self) -> float | None:
+        """The first delay of tasks without their own backoff, if the worker applies the default policy."""
+        return DEFAULT_BACKOFF_S if self.default and not self.highest else None
+
     @classmethod
     def of(cls, settings: Mapping[str, Any]) -> AttemptLimits:
         """Read the limits from a queue's settings. The tag is obsolete if `attempts_max` was changed after it."""
         highest = settings["attempts_max"]
         former, _, raised = settings.get("tags", {}).get(DEFAULT_ATTEMPTS_TAG, "").partition(" of ")
         return cls(highest, int(former) if former.isdecimal() and raised == str(highest) else highest)
+
+    @classmethod
+    def for_worker(cls, settings: Mapping[str, Any], given: Mapping[str, Any]) -> AttemptLimits:
+        """Like `of`, but with the default policy if neither the queue nor the application's settings have one."""
+        if (
+            settings["attempts_max"]
+            or settings.get("backoff") is not None
+            or given.keys() & {"attempts_max", "backoff"}
+        ):
+            return cls.of(settings)
+        return cls(0, DEFAULT_ATTEMPTS)
 
 
 class RetryPolicy:
@@ -76,32 +97,34 @@ class RetryPolicy:
             log.exception("the retry_on function failed, so the task is retried")
             return False
 
-    def delay_s(self, attempt: int) -> float | None:
-        """Return the delay after attempt number `attempt` has failed, or None to use the queue's backoff."""
-        if self.backoff is None:
-            return None
-        if not callable(self.backoff):
+    def delay_s(self, attempt: int, default_s: float | None = None) -> float | None:
+        """Return the delay after attempt number `attempt` has failed, or None to use the queue's backoff.
+
+        `default_s` is the first delay if the policy has no backoff.
+        """
+        first_s = default_s
+        if callable(self.backoff):
+            try:
+                return _delay_s(self.backoff(attempt))
+            except Exception:
+                log.exception("the backoff function failed, so the queue's backoff applies")
+        elif self.backoff is not None:
             first_s = _delay_s(self.backoff)
-            return min(first_s * 2.0 ** min(attempt - 1, 40), max(first_s, BACKOFF_MAX_S)) * random.uniform(
-                1 - JITTER, 1
-            )
-        try:
-            return _delay_s(self.backoff(attempt))
-        except Exception:
-            log.exception("the backoff function failed, so the queue's backoff applies")
+        if first_s is None:
             return None
+        return min(first_s * 2.0 ** min(attempt - 1, 40), max(first_s, BACKOFF_MAX_S)) * random.uniform(1 - JITTER, 1)
 
 
-async def read_limits(queue: BaseQueue[Any]) -> AttemptLimits:
-    """Fetch a queue's attempt limits."""
-    return AttemptLimits.of(await _settings(queue))
+async def read_limits(queue: BaseQueue[Any], given: Mapping[str, Any]) -> AttemptLimits:
+    """Fetch a queue's attempt limits. `given` has the application's settings for it."""
+    return AttemptLimits.for_worker(await _settings(queue), given)
 
 
-async def allow_attempts(queue: BaseQueue[Any], attempts: int) -> AttemptLimits:
+async def allow_attempts(queue: BaseQueue[Any], attempts: int, given: Mapping[str, Any]) -> AttemptLimits:
     """Raise the queue's `attempts_max` to `attempts` if it is lower, and return the queue's limits."""
     while True:
         settings = await _settings(queue)
-        limits = AttemptLimits.of(settings)
+        limits = AttemptLimits.for_worker(settings, given)
         tags = settings.get("tags", {})
         if not 0 < limits.highest < attempts:
             return limits
@@ -111,7 +134,7 @@ async def allow_attempts(queue: BaseQueue[Any], attempts: int) -> AttemptLimits:
             "instead_of": {"attempts_max": limits.highest, "tags": tags},
         }
         try:
-            await queue.client.nodes.request("PATCH", queue.path, change)
+            await queue.client.nodes.request("PATCH", queue.path, change, by_program=True)
         except Conflict as rejection:
             if rejection.error_type != "settings-changed":
                 raise
