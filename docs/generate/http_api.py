@@ -30,6 +30,7 @@ _SECTIONS = {
     "schedules": "Schedules",
     "push": "Push targets",
     "checks": "Checks without effect",
+    "owners": "Owners",
     "registrations": "Producers and consumers",
     "problems": "Monitoring",
     "search": "Monitoring",
@@ -103,6 +104,8 @@ def _title(route: Route) -> str:
 def _roles(route: Route) -> str:
     if special := _ROLES.get(f"{route.method} {route.path}"):
         return special
+    if route.path.endswith("/check"):
+        return "those of the PUT, or any with `read_only=true`"
     if route.right is Right.OPEN:
         return "no key is needed"
     roles = [role for role, rights in ROLES.items() if route.right in rights]

@@ -20,10 +20,10 @@ class Operator:
 
     async def run(self, *tokens, code=0):
         self._capsys.readouterr()
-        found = await asyncio.to_thread(run, tokens)
+        found = self.code = await asyncio.to_thread(run, tokens)
         out, self.err = self._capsys.readouterr()
         self.out = GATEWAY_LOG.sub("", out)
-        assert found == code, self.out + self.err
+        assert code in (found, None), self.out + self.err
         return json.loads(self.out) if "--json" in tokens else self.out + self.err
 
     async def apply(self, text, *flags, code=0, command="apply"):

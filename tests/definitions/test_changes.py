@@ -127,10 +127,14 @@ async def test_apply_orders_dependent_changes(operator):
     assert put[0] < deleted[0]
 
 
-async def test_apply_says_where_it_stopped_and_continues(operator):
+async def test_apply_says_where_it_stopped_and_continues(operator, monkeypatch):
     await operator.apply('quotas."*".queues = 2')
+    make_key(operator.node, "A" * 20, "secret", "admin")
+    make_key(operator.node, "M" * 20, "secret", "manager")
+    monkeypatch.setenv("TRIMARAN_KEY", f"{'M' * 20}:secret")  # this key cannot read the quota
     text = "[queues.a]\n[queues.b]\n[queues.c]\n"
     assert "Stopped after 2 of 3 changes" in await operator.apply(text, code=1)
+    monkeypatch.setenv("TRIMARAN_KEY", f"{'A' * 20}:secret")
     assert "1 to create, 0 to update, 1 to delete" in await operator.apply(text, "--prune")
 
 
@@ -168,4 +172,7 @@ async def test_apply_checks_the_rights_of_its_key_first(operator, monkeypatch):
 
 async def test_checks_stay_out_of_the_audit_log(operator):
     await operator.apply("[queues.check]")
-    assert [each["what"] for each in (await operator.http("GET", "audit"))["changes"]] == ["put queue"]
+    assert sorted(each["what"] for each in (await operator.http("GET", "audit"))["changes"]) == [
+        "put owner",
+        "put queue",
+    ]

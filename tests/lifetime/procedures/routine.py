@@ -2,12 +2,14 @@
 
 import tomllib
 
-from tests.lifetime.manual import PAGES, commands, follows
+from tests.lifetime.manual import PAGES, commands, follows, substitute
 from tests.lifetime.procedures.deploy import created_key
 from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import restart_nodes
+from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation
 from tests.manual.pages import code_blocks
+from trimaran.storage.levels import OWNERS_LEVEL
 
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
@@ -28,6 +30,9 @@ INSPECT_DEAD_LETTERS = commands("runbooks.md", "TrimaranGivenUp", "reasons")
 REDRIVE = commands("runbooks.md", "TrimaranGivenUp", "retry")
 EXPORT = commands("definitions.md", "Configuration as code")
 PRUNE = commands("definitions.md", "Delete resources")
+(BILLING,) = (
+    block.text for block in code_blocks((PAGES / "definitions.md").read_text()) if block.text.startswith("scope")
+)
 follows("load-balancers.md", "Prepare the nodes", steps=2)
 
 
@@ -61,6 +66,25 @@ async def apply_definitions(life: Life) -> None:
     if "deletes 1 message" not in (output := await site.run(PRUNE)):
         raise Violation(f"the plan does not count the message: {output}")
     await site.run(f"trimaran queues show {name}", codes=(1,))
+    if site.level >= OWNERS_LEVEL:
+        await share_a_topic(site, name)
+
+
+async def share_a_topic(site: Site, name: str) -> None:
+    """Two teams and a worker share a cluster, and neither team's file prunes the resources of the others."""
+    topic = f"{name}-shop-events"
+    shop = f'scope = ["{name}-shop-*"]\n[topics.{topic}]'
+    billing = substitute(BILLING, {"billing-": f"{name}-billing-", "shop-events": topic})
+    await site.run(
+        f"python -c \"import trimaran.tasks as t; t.App(queue='{name}-shop-tasks').task(lambda: 0).enqueue()\""
+    )
+    for text, expected in ((shop, "0 to delete"), (billing, "0 to delete"), (shop, "No changes.")):
+        await site.run(f"cat > queues.toml <<'END'\n{text}\nEND")
+        if expected not in (output := await site.run(PRUNE)):
+            raise Violation(f"a file has pruned the resources of others: {output}")
+    await site.run(f"trimaran topics delete {topic}")
+    for queue in ("shop-tasks", "billing-orders"):
+        await site.run(f"trimaran queues delete {name}-{queue} --yes")
 
 
 @procedure(weight=0.5)

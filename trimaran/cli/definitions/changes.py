@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from trimaran.cli.definitions.consumers import Workflows
 from trimaran.cli.definitions.resources import Fields, Resource, is_same
 from trimaran.cli.definitions.writer import assignment
 
@@ -33,6 +34,15 @@ class Change:
     requests: list[Request] = field(repr=False)
     lines: list[str]
     loss: Loss | None = None
+    disruptions: list[str] = field(default_factory=list)
+    """Its effects on running consumers and on other teams."""
+    workflows: Workflows | None = None
+    """The workflows that `loss` includes, if it deletes a queue."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """The effects that need a confirmation."""
+        return [self.loss.description, *self.disruptions] if self.loss else self.disruptions
 
 
 def changed_fields(old: Fields, new: Fields) -> list[str]:

@@ -16,6 +16,8 @@ from trimaran.cli.definitions.losses import messages
 from trimaran.cli.definitions.plan import Plan
 from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
 from trimaran.cli.definitions.report import print_plan
+from trimaran.cli.definitions.resources import Fields
+from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.writer import dotted, file_lines
 from trimaran.cli.terminal.files import UserPath
@@ -24,12 +26,18 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.storage.roles import is_pattern
 
 File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]
-Prune = Annotated[bool, Parameter(help="Also delete the resources in the file's scope that it does not define.")]
+Prune = Annotated[bool, Parameter(help="Also delete the resources that the file owns and no longer defines.")]
+SkipMissing = Annotated[
+    bool, Parameter(help="Skip new subscriptions whose topic or queue another team has yet to create.")
+]
 
 
 def export(
     *,
     scope: Annotated[tuple[str, ...], Parameter(help="Only names that match this pattern; repeatable.")] = (),
+    everything: Annotated[
+        bool, Parameter(name="--all", help="Include pauses, and programs' resources and settings.")
+    ] = False,
     url: Url = DEFAULT_URL,
 ) -> int:
     """Print the queues, topics, subscriptions, schedules, quotas and push targets, without defaults and secrets.
@@ -44,16 +52,31 @@ def export(
             raise UsageError(f"--scope {printable(pattern)}: give one name pattern for each --scope, such as 'shop-*'")
     with closing(RetryingClient(url)) as client:
         state = ClusterState(client)
+    part = Scope(state, scope)
+    definitions = part.exported(with_programs=everything)
     # TOML is UTF-8 in every locale.
-    sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(state.managed(scope), scope))
-    if omissions := state.omissions(scope):
+    sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(definitions, scope))
+    if omissions := part.omissions(definitions):
         print_stderr(f"Not exported: {'; '.join(omissions)}")
-    for error in islice(conflicts({}, state.managed(scope)), ERRORS_SHOWN_MAX):
+    # Applying the file creates the missing parents in its scope, and other teams create the resources outside it.
+    parents = {each.parent: Fields() for each in definitions if each.parent}
+    others = {
+        each: fields for each, fields in state.definitions.items() if not part.covers(each.name) and not each.parent
+    }
+    for error in islice(conflicts(others, parents | others | definitions), ERRORS_SHOWN_MAX):
         print_stderr(f"warning: an empty cluster would refuse {dotted(error.path)}: {error}")
     return Exit.DONE
 
 
-def diff(file: File, /, *, prune: Prune = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def diff(
+    file: File,
+    /,
+    *,
+    prune: Prune = False,
+    skip_missing: SkipMissing = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
     """Check a file, and show the changes that `apply` would make. Exits with 5 if there are any, and 2 for a bad file.
 
     ```
@@ -63,13 +86,22 @@ def diff(file: File, /, *, prune: Prune = False, url: Url = DEFAULT_URL, json: J
     """
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
-        plan = Plan(client, definitions, prune=prune)
+        plan = Plan(client, definitions, prune=prune, skip_missing=skip_missing, read_only=True)
     print_plan(plan, json=json)
     return Exit.DIFFERENT if plan.changes else Exit.DONE
 
 
-def apply(file: File, /, *, prune: Prune = False, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Check a whole file, and then change the cluster to match it. Asks first if that would drop messages.
+def apply(
+    file: File,
+    /,
+    *,
+    prune: Prune = False,
+    skip_missing: SkipMissing = False,
+    yes: Yes = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Check a whole file, and then change the cluster to match it. Asks before it drops work or cuts off consumers.
 
     ```
     trimaran apply queues.toml
@@ -78,11 +110,11 @@ def apply(file: File, /, *, prune: Prune = False, yes: Yes = False, url: Url = D
     """
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
-        plan = Plan(client, definitions, prune=prune)
+        plan = Plan(client, definitions, prune=prune, skip_missing=skip_missing)
         print_plan(plan, json=json)
         sys.stdout.flush()
-        if plan.messages_dropped:
-            confirm(f"This drops up to {messages(plan.messages_dropped)}.", yes=yes)
+        if plan.consequences:
+            confirm(f"This {', and '.join(plan.consequences)}.", yes=yes)
         _execute(client, plan)
     if plan.changes and not json:
         print_line("Applied.")

@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from trimaran.cli.definitions.resources import Fields
-from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import CommandError, print_stderr
 
 REQUESTS_IN_FLIGHT = 32
@@ -36,6 +36,11 @@ class RetryingClient(Client):
         super().__init__(urls)
         self.request("GET", "/healthz")
         self._nodes.retry_timeout_s = RETRY_TIMEOUT_S
+
+
+def is_unsupported(refused: Refused) -> bool:
+    """Whether a query was refused because its resource has just been deleted, or the cluster is too old to have it."""
+    return refused.status == 404 or refused.slug == "upgrade-not-finished"
 
 
 def as_body(fields: Fields) -> msgspec.Raw:

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from math import inf
 
+from trimaran.cli.definitions.connection import as_body
 from trimaran.cli.definitions.resources import Fields, InvalidError, Resource, references
 from trimaran.cli.definitions.writer import dotted
 
 
-def conflicts(current: Mapping[Resource, Fields], final: Mapping[Resource, Fields]) -> Iterator[InvalidError]:
-    """Yield the conflicts that a change from `current` to `final` causes. Existing ones prevent no other change."""
+def conflicts(
+    current: Mapping[Resource, Fields],
+    final: Mapping[Resource, Fields],
+    unseen: Collection[str] = (),
+    is_in_scope: Callable[[str], object] = bool,
+) -> Iterator[InvalidError]:
+    """Yield the conflicts that a change from `current` to `final` causes. Existing ones prevent no other change.
+
+    `unseen` names the queues that exist, although they are not in `current`.
+    """
     for resource, fields in final.items():
         old = current.get(resource)
         if resource.parent and resource.parent not in final:
-            if references(fields).get("queue") in final:
-                cause = "--prune would delete this subscription with its topic. Keep the topic, or unsubscribe first"
+            if cause := _orphaned(resource, current, final, unseen):
                 yield InvalidError(resource.table, cause)
             continue
         if old is not None and old.get("fifo") != fields.get("fifo"):
@@ -23,14 +32,36 @@ def conflicts(current: Mapping[Resource, Fields], final: Mapping[Resource, Field
         for name, target in references(fields).items():
             is_new = old is None or old.get(name) != target.name
             if target in final:
-                cause = _mismatch(resource, name, final) if is_new or target not in current else ""
+                before = "" if is_new or target not in current else _mismatch(resource, name, current)
+                cause = "" if before else _mismatch(resource, name, final)
             elif target in current:
                 cause = f"--prune would delete the {target.kind} that this names. Add [{dotted(target.table)}]"
             else:
                 is_needed = is_new or (resource.kind == "subscription" and name == "queue" and fields != old)
-                cause = f"there is no such {target.kind}. Add [{dotted(target.table)}]" if is_needed else ""
+                remedy = f"Add [{dotted(target.table)}]" if is_in_scope(target.name) else _elsewhere(resource)
+                cause = f"there is no such {target.kind}. {remedy}" if is_needed else ""
             if cause:
                 yield InvalidError((*resource.table, name), cause)
+
+
+def _elsewhere(resource: Resource) -> str:
+    """Return the remedy for a missing resource that is outside the file's scope."""
+    mutual = ". If that one needs this file, add --skip-missing, and apply both files again later"
+    return "Apply the file of its team first" + (mutual if resource.kind == "subscription" else "")
+
+
+def _orphaned(
+    resource: Resource, current: Mapping[Resource, Fields], final: Mapping[Resource, Fields], unseen: Collection[str]
+) -> str:
+    """Return the conflict, if any, of a subscription or a push target that lacks its topic or its queue."""
+    if resource.kind == "push":
+        return "--prune would delete this push target with its queue. Keep the queue, or delete the target first"
+    if resource.parent not in current:
+        return f"there is no such topic, or the access key does not cover it. {_elsewhere(resource)}"
+    queue = references(final[resource])["queue"]
+    if queue in final or queue.name in unseen:
+        return "--prune would delete this subscription with its topic. Keep the topic, or unsubscribe first"
+    return ""
 
 
 def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) -> str:
@@ -46,4 +77,13 @@ def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) 
         return "a fifo queue can only subscribe to a fifo topic"
     elif resource.kind == "schedule" and "fifo" in target and "group" not in fields.get("message", {}):
         return f"that {field} is fifo, so the message needs a group"
+    elif resource.kind == "schedule" and _body_bytes(fields.get("message", {})) > target.get("body_bytes_max", inf):
+        return "the message's body exceeds the body_bytes_max of that queue: shorten it, or raise the limit"
     return ""
+
+
+def _body_bytes(message: Fields) -> int:
+    if "body_json" in message:
+        return len(as_body(message["body_json"]))
+    encoded = str(message.get("body_base64", "")).rstrip("=")
+    return len(str(message.get("body", "")).encode(errors="replace")) + len(encoded) * 3 // 4

@@ -7,10 +7,13 @@ from itertools import groupby
 
 from trimaran.cli.definitions.changes import Change
 from trimaran.cli.definitions.connection import Progress, as_body
+from trimaran.cli.definitions.consumers import unfinished_workflows
+from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.plan import Plan
+from trimaran.cli.definitions.quotas import is_raised
 from trimaran.cli.definitions.resources import Resource, references
 from trimaran.cli.definitions.writer import dotted
-from trimaran.cli.terminal.client import Client, Refused
+from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError, print_stderr
 
 DEAD_LETTER_DEPTH_MAX = 16
@@ -35,6 +38,22 @@ def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
             f"Stopped after {progress.done:,} of {len(plan.changes):,} changes. The next apply continues there."
         )
         raise
+    _record_owners(client, plan)
+
+
+def _record_owners(client: Client, plan: Plan) -> None:
+    def record(each: tuple[Resource, Owner]) -> None:
+        resource, owner = each
+        body = {"scope": owner.scope, "file_settings": sorted(owner.file_settings)}
+        try:
+            client.request("PUT", path_of("owner", resource.identifier), body)
+        except Refused as refused:
+            # The resource has just been deleted, or the key can only read a cluster that already matches the file.
+            if refused.status not in (403, 404):
+                raise CommandError(f"{dotted(resource.table)}: {refused}") from refused
+
+    owners = plan.new_owners()
+    Progress("owners recorded", len(owners)).run(record, owners.items())
 
 
 def _stage(plan: Plan, change: Change) -> tuple[int, int, int]:
@@ -44,10 +63,7 @@ def _stage(plan: Plan, change: Change) -> tuple[int, int, int]:
     """
     resource = change.resource
     if resource.kind == "quota":
-        old = plan.state.definitions.get(resource, {})
-        new = plan.final.get(resource, {})
-        is_raised = any(name not in new or new[name] > limit for name, limit in old.items())
-        return 0 if is_raised else 3, 0, 0
+        return 0 if is_raised(plan.state.definitions.get(resource, {}), plan.final.get(resource, {})) else 3, 0, 0
     if change.action == "delete":
         return 2, -_KINDS.index(resource.kind), 0
     return 1, _KINDS.index(resource.kind), _dead_letter_depth(plan, resource) if resource.kind == "queue" else 0
@@ -64,6 +80,11 @@ def _dead_letter_depth(plan: Plan, queue: Resource) -> int:
 def _make(client: Client, secrets: dict[str, str], change: Change) -> None:
     resource = change.resource
     only_new = change.action == "create" and resource.kind == "queue"
+    if (planned := change.workflows) is not None:
+        found = unfinished_workflows(client, resource.name)
+        if found.visible.keys() - planned.visible.keys() or found.omitted > planned.omitted:
+            cause = "workflows have begun since the plan was made, so the queue was kept. Stop their producers"
+            raise CommandError(f"{dotted(resource.table)}: {cause}")
     for method, body, suffix in change.requests:
         content = None if body is None else as_body(body)
         try:

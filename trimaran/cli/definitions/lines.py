@@ -19,12 +19,15 @@ class KeyLines:
 
     def __init__(self, text: str) -> None:
         self._lines: dict[KeyPath, int] = {}
+        self.headers: set[KeyPath] = set()
+        """The tables that have a header of their own."""
         table: KeyPath = ()
         for line, statement in _statements(text + "\n"):
             paths = list(_paths(tomllib.loads(statement)))
             if statement.lstrip().startswith("["):
                 table = paths[-1]
                 self._lines[table] = line
+                self.headers.add(table)
             else:
                 paths = [table + path for path in paths]
             for path in paths:

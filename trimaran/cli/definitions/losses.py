@@ -7,13 +7,18 @@ import time
 from trimaran.api.input.values import parse_time
 from trimaran.api.responses import PageOut, QueueOut
 from trimaran.cli.definitions.changes import Loss
+from trimaran.cli.definitions.consumers import Workflows
 from trimaran.cli.definitions.resources import Fields
 from trimaran.cli.terminal.client import Client, path_of
 
 
-def loss_by_deletion(queue: QueueOut) -> Loss | None:
-    """Return the loss if the queue is deleted."""
-    return Loss(count, f"deletes {messages(count)}") if (count := _stored(queue)) else None
+def loss_by_deletion(queue: QueueOut, workflows: Workflows) -> Loss | None:
+    """Return the loss if the queue is deleted, with the workflows that belong to it."""
+    parts = [messages(count)] if (count := _stored(queue)) else []
+    if workflows.total:
+        steps = counted(workflows.waiting_steps, "waiting step")
+        parts.append(f"{counted(workflows.total, 'unfinished workflow')} with {steps}")
+    return Loss(count + workflows.waiting_steps, f"deletes {', and '.join(parts)}") if parts else None
 
 
 def loss_without_target(queue: QueueOut) -> Loss | None:
@@ -43,7 +48,12 @@ def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter
 
 def messages(count: int) -> str:
     """Return a number of messages in words."""
-    return "1 message" if count == 1 else f"{count:,} messages"
+    return counted(count, "message")
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with a noun, in the singular or the plural."""
+    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def _stored(queue: QueueOut) -> int:

@@ -3,61 +3,142 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Iterator
 from functools import partial
 
 from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
 from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
 from trimaran.cli.definitions.consistency import conflicts
-from trimaran.cli.definitions.losses import loss_by_deletion, loss_by_update, loss_without_target
+from trimaran.cli.definitions.deletions import Deletions
+from trimaran.cli.definitions.losses import counted, loss_by_update, messages
+from trimaran.cli.definitions.owners import Owner, fields_of, recorded_scope, settings_of
 from trimaran.cli.definitions.push import plan_target
+from trimaran.cli.definitions.quotas import excesses
 from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, Resource, definition, references
+from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.topics import topic_request
+from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import UsageError
+from trimaran.storage.roles import matcher
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 
 
 class Plan:
     """The changes that make a cluster match a file.
 
-    `final` has all definitions after the changes, and `extra` the resources that only `prune` would delete.
+    Attributes:
+        defined: The file's resources, with the missing parents that are in its scope.
+        final: All definitions after the changes.
+        extra: The resources that only `prune` would delete.
+        foreign: The resources in the file's scope that it lacks, but that belong to other files or to programs.
+        skipped: The subscriptions that wait for another team's topic or queue.
+        not_compared: The resources and credentials that the access key may check, but not read.
     """
 
-    def __init__(self, client: Client, file: DefinitionsFile, *, prune: bool) -> None:
-        """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`."""
+    def __init__(
+        self, client: Client, file: DefinitionsFile, *, prune: bool, skip_missing: bool = False, read_only: bool = False
+    ) -> None:
+        """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`.
+
+        `read_only` accepts an access key that could not make the changes.
+        """
         # A failed export leaves such an empty file.
         if prune and not file.resources and file.scope == ["*"]:
             raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
         self._client = client
+        self._check_path = "/check?read_only=true" if read_only else "/check"
         self.file = file
-        self.state = ClusterState(client)
-        unwanted = self.state.managed(file.scope).keys() - file.resources.keys()
+        state = self.state = ClusterState(client)
+        scope = self._scope = Scope(state, file.scope)
+        self.not_compared: list[str] = []
+        self.skipped = set(filter(self._lacks_foreign_part, file.resources) if skip_missing else ())
+        self.defined = {each: fields for each, fields in file.resources.items() if each not in self.skipped}
+        self.defined |= {each: {} for each in file.parents - state.definitions.keys() if scope.covers(each.name)}
+        unwanted, self.foreign = scope.undefined(file.resources.keys() | file.parents)
         deleted, self.extra = (unwanted, set()) if prune else (set(), unwanted)
-        self.final = {each: fields for each, fields in self.state.definitions.items() if each not in deleted}
-        self.final |= {each: self._wanted(each) for each in file.resources}
-        results = Progress("definitions checked", len(file.resources)).run(self._try_planning, file.resources)
-        file.reject(
-            [
-                *(each for each in results if isinstance(each, InvalidError)),
-                *conflicts(self.state.definitions, self.final),
-            ]
-        )
-        changes = [*(each for each in results if isinstance(each, Change)), *map(self._deletion, deleted)]
+        self.final = {each: fields for each, fields in state.definitions.items() if each not in deleted}
+        self.final |= {each: self._wanted(each) for each in self.defined}
+        results = Progress("definitions checked", len(self.defined)).run(self._try_planning, self.defined)
+        file.reject([*(each for each in results if isinstance(each, InvalidError)), *self._conflicts(deleted)])
+        changes = [each for each in results if isinstance(each, Change)]
+        for change in changes:
+            if (owner := state.owner(change.resource)).is_other_file(file.scope):
+                change.disruptions.append(f"belongs to the file with the scope {', '.join(owner.scope)}")
+        changes += Deletions(client, state, self.final).plan(deleted)
         self.changes = sorted(changes, key=lambda change: change.resource.position)
 
     @property
     def messages_dropped(self) -> int:
-        """An upper bound for the messages that the changes drop."""
+        """An upper bound for the messages that the changes drop, including the waiting steps of workflows."""
         return sum(change.loss.messages for change in self.changes if change.loss)
 
+    @property
+    def consequences(self) -> list[str]:
+        """The reasons to ask for confirmation, as phrases that begin with a verb."""
+        dropped = [f"drops up to {messages(self.messages_dropped)}"] if self.messages_dropped else []
+        count = sum(bool(each.disruptions or (each.loss and not each.loss.messages)) for each in self.changes)
+        disrupted = [f"disrupts consumers, workflows or other teams in {counted(count, 'change')}"] if count else []
+        emptied = ["deletes everything that the file owns"] if self.changes and not self.file.resources else []
+        return dropped + disrupted + emptied
+
+    def new_owners(self) -> dict[Resource, Owner]:
+        """Return the records that are to be written for the file's resources. Quotas have none."""
+        scope = recorded_scope(self.file.scope)
+        found = {}
+        for resource, fields in self.defined.items() if self.state.has_owners else ():
+            old = self.state.owner(resource)
+            kept_pause = old.file_settings & {"paused"} & self.final[resource].keys()
+            new = old._replace(scope=scope, file_settings=kept_pause.union(settings_of(resource.kind, fields)))
+            # If two files define a subscription, the one of its queue keeps it.
+            queue = fields.get("queue") if resource.kind == "subscription" and old.is_other_file(scope) else None
+            yields = queue and matcher(old.scope)(queue) and not self._scope.covers(queue)
+            if new != old and resource.kind != "quota" and not yields:
+                found[resource] = new
+        return found
+
+    def _lacks_foreign_part(self, resource: Resource) -> bool:
+        if resource.kind != "subscription" or resource in self.state.definitions:
+            return False
+        parts = (Resource("topic", resource.name), *references(self.file.resources[resource]).values())
+        return any(each not in self.state.definitions and not self._scope.covers(each.name) for each in parts)
+
     def _wanted(self, resource: Resource) -> Fields:
-        given = self.file.resources[resource]
+        given = self.defined[resource]
         if resource.kind == "push":
             return given
-        # A deployment must not end a pause that an operator has begun.
-        return definition(resource.kind, {"paused": "paused" in self.state.definitions.get(resource, {})} | given)
+        # A deployment must not end a pause that an operator has begun, nor undo the settings of a running program.
+        kept = {"paused", *self.state.owner(resource).program_settings}
+        current = settings_of(resource.kind, self.state.definitions.get(resource, {}))
+        others = {name: value for name, value in current.items() if name in kept}
+        wanted = fields_of(others | settings_of(resource.kind, given))
+        # A node reports an unknown value, which has no label.
+        if given.get("dedup_scope", "topic") != "topic":
+            wanted["dedup_scope"] = given["dedup_scope"]
+        return definition(resource.kind, wanted)
+
+    def _conflicts(self, deleted: Collection[Resource]) -> Iterator[InvalidError]:
+        state = self.state
+        # A program's subscription outlasts its queue, which that program may create again.
+        final = {
+            resource: fields
+            for resource, fields in self.final.items()
+            if resource in self.defined
+            or not (state.owner(resource).is_program and references(fields).get("queue") in deleted)
+        }
+        yield from conflicts(state.definitions, final, state.subscribed - state.queues.keys(), self._scope.covers)
+        yield from excesses(state, self.final)
+        for resource in self.defined.keys() & state.definitions.keys():
+            if resource.kind == "subscription" and self._takes_subscription(resource):
+                queue = state.definitions[resource]["queue"]
+                yield InvalidError(resource.table, f"the queue {queue} of another team has this one. Use another name")
+
+    def _takes_subscription(self, resource: Resource) -> bool:
+        """Whether the file would redirect another team's subscription to a queue of its own."""
+        queue = self.defined[resource].get("queue")
+        return isinstance(queue, str) and bool(self._scope.covers(queue)) and not self._scope.includes(resource)
 
     def _try_planning(self, resource: Resource) -> Change | InvalidError | None:
         try:
@@ -68,12 +149,15 @@ class Plan:
     def _plan(self, resource: Resource, old: Fields | None, new: Fields) -> Change | None:
         if resource.kind == "push":
             return plan_target(
-                resource, None if resource in self.state.unreadable else old, new, partial(self._check, resource)
+                resource, None if resource in self.state.unreadable else old, new, partial(self._check_target, resource)
             )
         if old is not None and not changed_fields(old, new):
             return None
         body = topic_request(old or {}, new) if resource.kind == "topic" else new
         response = self._check(resource, body)
+        if resource.kind in self.state.hidden:
+            self.not_compared.append(dotted(resource.table))
+            return None
         if resource.kind == "schedule":  # a node stores time zones, cron expressions and bodies in one spelling
             new = definition("schedule", response["settings"])
         if old is None:
@@ -98,19 +182,15 @@ class Plan:
         loss = loss_by_update(self._client, queue, changed, dead_letter_queue)
         return Change("update", resource, [request], lines, loss)
 
-    def _deletion(self, resource: Resource) -> Change:
-        if resource.kind != "queue":
-            fields = self.final.get(Resource("queue", resource.name), {}) if resource.kind == "push" else {}
-            loss = loss_without_target(self.state.queues[resource.name]) if "delete_unused_after_ms" in fields else None
-            return Change("delete", resource, [Request("DELETE")], [], loss)
-        queue = self.state.queues[resource.name]
-        request = Request("DELETE", suffix=f"?last_id={queue['last_id']}")
-        return Change("delete", resource, [request], [], loss_by_deletion(queue))
+    def _check_target(self, resource: Resource, body: Fields) -> Fields:
+        response = self._check(resource, body)
+        self.not_compared += [f"{dotted(resource.table)}.{name}" for name in response.get("not_compared", ())]
+        return response
 
     def _check(self, resource: Resource, body: Fields) -> Fields:
         """Return a node's response to the check of a request. Raises `InvalidError`."""
         try:
-            return self._client.request("POST", f"{resource.path}/check", as_body(body), returns=dict)
+            return self._client.request("POST", resource.path + self._check_path, as_body(body), returns=dict)
         except UnicodeEncodeError:
             raise InvalidError(resource.table, "a value is not valid Unicode: remove its lone surrogate") from None
         except Refused as refused:

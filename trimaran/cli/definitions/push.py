@@ -14,6 +14,7 @@ from trimaran.cli.definitions.writer import assignment, dotted
 _CREDENTIALS = ("url", "secret", "headers")
 _MAY_HOLD_SECRET = re.compile(r"[@?]|//[^/]*/.*?(?=[^/]{10})[^/]*[A-Z\d]")
 """Matches a URL with a user, a query, or a path segment of ten characters with a capital or a digit."""
+_HIDDEN_PATH = "/****"
 
 
 def exported_target(target: Fields) -> Fields:
@@ -26,7 +27,9 @@ def exported_target(target: Fields) -> Fields:
         return Variable(re.sub(r"\W", "_", name).upper())
 
     url = target["url"]
-    fields: Fields = {"url": url if url and not _MAY_HOLD_SECRET.search(url) else variable("url")}
+    fields: Fields = {
+        "url": url if url and not (_MAY_HOLD_SECRET.search(url) or url.endswith(_HIDDEN_PATH)) else variable("url")
+    }
     if target["header_names"]:
         fields["headers"] = {name: variable(f"header-{name}") for name in target["header_names"]}
     return fields | _settings(target)
@@ -34,8 +37,16 @@ def exported_target(target: Fields) -> Fields:
 
 def unset_variables(fields: Fields) -> list[str]:
     """Return the variables of a target that have no value."""
-    values = (fields.get("url"), fields.get("secret"), *fields.get("headers", {}).values())
-    return [each.name for each in values if isinstance(each, Variable) and each.value is None]
+    return [each.name for each in _credentials(fields) if isinstance(each, Variable) and each.value is None]
+
+
+def has_placeholder(fields: Fields) -> bool:
+    """Whether a credential of a target looks as if it were meant to come from the environment, but does not."""
+    return any(isinstance(each, str) and re.search(r"\$\{\w+\}|\$[A-Z_]{3}", each) for each in _credentials(fields))
+
+
+def _credentials(fields: Fields) -> list[object]:
+    return [fields.get("url"), fields.get("secret"), *fields.get("headers", {}).values()]
 
 
 def plan_target(
@@ -47,11 +58,17 @@ def plan_target(
     before = old or {}
     headers = new.get("headers", {})
     body = _resolved(DEFAULTS["push"] | new) | {"headers": _resolved(headers)}
-    differences = check(body)["differences"]
+    checked = check(body)
+    differences = checked["differences"]
+    if checked.get("rotation_refused"):
+        remedy = f"Wait for a day, or end them first: trimaran push rotate-secret {resource.name} --overlap 0"
+        raise InvalidError((*resource.table, "secret"), f"too many earlier secrets still sign. {remedy}")
     old_headers = before.get("headers", {})
     added = [name for name in headers if name not in old_headers or f"headers.{name}" in differences]
     removed = [name for name in old_headers if name not in headers]
-    if old is None:
+    if "not_compared" in checked:
+        pass  # a read-only key applies nothing, so it needs no credentials
+    elif old is None:
         _require(resource, new, "a target that is new, or has lost its seal key, needs")
     elif added or removed or "url" in differences:
         _require(resource, {"headers": headers}, "a change of the URL or of a header needs all headers, including")
@@ -91,4 +108,4 @@ def _without_secret(url: str | Variable) -> str | Variable:
     if isinstance(url, Variable) or not _MAY_HOLD_SECRET.search(url):
         return url
     parts = urlsplit(url)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/****"
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{_HIDDEN_PATH}"

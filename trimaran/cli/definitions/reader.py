@@ -6,6 +6,7 @@ import re
 import tomllib
 from collections.abc import Callable, Sequence
 from decimal import Decimal
+from functools import cached_property
 from pathlib import Path
 
 from trimaran.api.input.text import BYTE_ORDER_MARK, split_lines
@@ -23,6 +24,7 @@ from trimaran.cli.definitions.values import convert, unknown_key
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.files import STANDARD_INPUT, read_text
 from trimaran.cli.terminal.output import UsageError, printable
+from trimaran.storage.operations.topics import SCOPE_LABEL
 from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import is_pattern, matcher
 from trimaran.storage.settings import NAME_REMEDY, QUEUE_NAME, TOPIC_NAME
@@ -46,7 +48,11 @@ _SYNTAX_HINTS = {
 
 
 class DefinitionsFile:
-    """A file's resources, with the fields that it gives them, and the name patterns that it is responsible for."""
+    """A file's resources, with the fields that it gives them, and the name patterns that it is responsible for.
+
+    `parents` has the queues and topics that only appear in the header of a push target or a subscription. The file
+    refers to those, and does not define them.
+    """
 
     def __init__(self, path: Path) -> None:
         """Read the file, and check everything that needs no cluster. Raises `UsageError`."""
@@ -55,6 +61,7 @@ class DefinitionsFile:
         self._text = "\n".join(line.removeprefix(BYTE_ORDER_MARK) for line in split_lines(read_text(path)))
         self._errors: list[InvalidError] = []
         self.resources: dict[Resource, Fields] = {}
+        self.parents: set[Resource] = set()
         document = self._parse()
         self.scope = self._read_scope(document.pop("scope", "*"))
         for section, tables in document.items():
@@ -65,12 +72,15 @@ class DefinitionsFile:
                 self._read(Resource(SECTIONS[section], name), table)
         self.reject(self._errors)
 
+    @cached_property
+    def _lines(self) -> KeyLines:
+        return KeyLines(self._text)
+
     def reject(self, errors: Sequence[InvalidError]) -> None:
         """Raise a `UsageError` that lists `errors` with their lines, if there are any."""
         if not errors:
             return
-        lines = KeyLines(self._text)
-        found = sorted((lines.line_of(error.path), dotted(error.path), str(error)) for error in errors)
+        found = sorted({(self._lines.line_of(error.path), dotted(error.path), str(error)) for error in errors})
         shown = [f"{self.name}{f':{line}' if line else ''}: {key}: {printable(text)}" for line, key, text in found]
         if len(shown) > ERRORS_SHOWN_MAX:
             shown[ERRORS_SHOWN_MAX:] = [f"and {len(shown) - ERRORS_SHOWN_MAX:,} more"]
@@ -106,16 +116,22 @@ class DefinitionsFile:
     def _read(self, resource: Resource, value: object) -> None:
         path = resource.table
         table = self._table(resource.table, value)
-        if error := self._name_error(resource, table):
+        nested = {"queue": ["push"], "topic": ["subscriptions"]}.get(resource.kind, [])
+        is_parent = bool(table) and list(table) == nested and path not in self._lines.headers
+        if error := self._name_error(resource, table) or self._scope_error(resource, table, is_parent=is_parent):
             self._errors.append(error)
             return
-        nested = {"queue": ["push"], "topic": ["subscriptions"]}.get(resource.kind, [])
         if resource.kind == "queue" and "push" in table:
             self._read(Resource("push", resource.name), table.pop("push"))
         if resource.kind == "topic":
             for name, each in self._table((*path, "subscriptions"), table.pop("subscriptions", {})).items():
                 self._read(Resource("subscription", resource.name, name), each)
-        self.resources[resource] = self._fields(path, table, DEFAULTS[resource.kind] | dict.fromkeys(nested))
+        if is_parent:
+            self.parents.add(resource)
+            return
+        fields = self.resources[resource] = self._fields(path, table, DEFAULTS[resource.kind] | dict.fromkeys(nested))
+        if resource.kind == "topic" and fields.get("dedup_scope") == "group" and SCOPE_LABEL in fields.get("sns", {}):
+            self._errors.append(InvalidError((*path, "sns"), f"{SCOPE_LABEL} contradicts dedup_scope: remove one"))
 
     def _name_error(self, resource: Resource, table: Fields) -> InvalidError | None:
         if resource.kind == "push":
@@ -127,9 +143,21 @@ class DefinitionsFile:
         if isinstance(table.get("fifo"), dict):
             header = dotted((*path[:-1], f"{path[-1]}.fifo"))
             return InvalidError((*path, "fifo"), f"a name with a dot needs quotes: write [{header}]")
-        if not matcher(self.scope)(resource.name):
-            return InvalidError(path, "this name is outside the file's scope: rename it, or add a pattern to scope")
         return None
+
+    def _scope_error(self, resource: Resource, table: Fields, *, is_parent: bool) -> InvalidError | None:
+        covers = matcher(self.scope)
+        if covers(resource.name) or (is_parent and resource.kind == "topic"):
+            return None
+        cause = "this name is outside the file's scope: rename it, or add a pattern to scope"
+        if resource.kind == "subscription":
+            if isinstance(queue := table.get("queue"), str) and covers(queue):
+                return None
+            cause = "neither its topic nor its queue is in the file's scope: move it to the file of the queue"
+        elif resource.kind == "topic":
+            header = dotted((*resource.table, "subscriptions", "NAME"))
+            cause = f"this name is outside the file's scope: rename it. To subscribe to it, write only [{header}]"
+        return InvalidError(resource.table, cause)
 
     def _fields(self, path: KeyPath, table: Fields, defaults: Fields) -> Fields:
         fields: Fields = {}

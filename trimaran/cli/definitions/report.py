@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
+from trimaran.cli.definitions.owners import settings_of
 from trimaran.cli.definitions.plan import Plan
-from trimaran.cli.definitions.push import unset_variables
+from trimaran.cli.definitions.push import has_placeholder, unset_variables
+from trimaran.cli.definitions.resources import Resource
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.output import print_json, print_line, print_stderr
 
@@ -16,12 +18,43 @@ NAMES_SHOWN_MAX = 5
 def print_plan(plan: Plan, *, json: bool) -> None:
     """Print the changes to standard output, and the differences that they leave to standard error."""
     _print_as_json(plan) if json else _print_as_text(plan)
-    defined = plan.file.resources
+    defined = plan.defined
     paused = [each for each in defined if "paused" in plan.final[each] and "paused" not in defined[each]]
-    _note("Not in the file, and kept without --prune", [dotted(each.table) for each in plan.extra])
-    _note("Paused, which only paused = false ends", [dotted(each.table) for each in paused])
-    unset = {name for fields in defined.values() for name in unset_variables(fields)}
-    _note("Not set in the environment, so the current values are kept", unset)
+    unordered = [
+        each
+        for each in defined
+        if each.kind == "queue" and each.name.endswith(".fifo") and "fifo" not in plan.final[each]
+    ]
+    targets = {each: fields for each, fields in defined.items() if each.kind == "push"}
+    _note("Not in the file, and kept without --prune", _tables(plan.extra))
+    _note("Not in the file, and kept for programs or other files", _tables(plan.foreign))
+    _note("Not in the file, and kept because programs have set them", _program_settings(plan))
+    _note("Skipped until their topics and queues exist", _tables(plan.skipped))
+    _note("Not compared, because this access key cannot read them", plan.not_compared)
+    _note("Paused, which only paused = false ends", _tables(paused))
+    _note("Without fifo = true, although SQS clients expect order from the name", _tables(unordered))
+    _note(
+        "Not set in the environment, so the current values are kept",
+        {name for each in targets.values() for name in unset_variables(each)},
+    )
+    _note(
+        'Sent as written, with the $. To use a variable, write { env = "NAME" }',
+        _tables(each for each in targets if has_placeholder(targets[each])),
+    )
+
+
+def _tables(resources: Iterable[Resource]) -> list[str]:
+    return [dotted(each.table) for each in resources]
+
+
+def _program_settings(plan: Plan) -> list[str]:
+    return [
+        dotted((*resource.table, *name.removesuffix("_ms").split(".", 1)))
+        for resource, fields in plan.defined.items()
+        if (names := plan.state.owner(resource).program_settings)
+        for name in names
+        & settings_of(resource.kind, plan.final[resource]).keys() - settings_of(resource.kind, fields).keys()
+    ]
 
 
 def _print_as_text(plan: Plan) -> None:
@@ -29,8 +62,8 @@ def _print_as_text(plan: Plan) -> None:
         print_line(f"{change.action} [{dotted(change.resource.table)}]")
         for line in change.lines:
             print_line(f"  {line}")
-        if change.loss:
-            print_line(f"  ! {change.loss.description}")
+        for warning in change.warnings:
+            print_line(f"  ! {warning}")
     counts = Counter(change.action for change in plan.changes)
     summary = f"{counts['create']:,} to create, {counts['update']:,} to update, {counts['delete']:,} to delete."
     print_line(summary if plan.changes else "No changes.")
@@ -44,11 +77,20 @@ def _print_as_json(plan: Plan) -> None:
             "table": dotted(change.resource.table),
             "lines": change.lines,
             "messages_dropped": change.loss.messages if change.loss else 0,
+            "warnings": change.warnings,
         }
         for change in plan.changes
     ]
-    extra = sorted(dotted(each.table) for each in plan.extra)
-    print_json({"changes": changes, "messages_dropped": plan.messages_dropped, "not_in_file": extra})
+    print_json(
+        {
+            "changes": changes,
+            "messages_dropped": plan.messages_dropped,
+            "needs_confirmation": bool(plan.consequences),
+            "not_in_file": sorted(_tables(plan.extra)),
+            "owned_by_others": sorted(_tables(plan.foreign)),
+            "not_compared": sorted(plan.not_compared),
+        }
+    )
 
 
 def _note(label: str, names: Collection[str]) -> None:

@@ -5,9 +5,9 @@ A *definition* is a resource's fields, under the names of the HTTP API and witho
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -72,6 +72,11 @@ class Resource(NamedTuple):
         return path_of((self.parent or self).kind, *self.table[1:])
 
     @property
+    def identifier(self) -> str:
+        """Its name in the list of owners."""
+        return ":".join(filter(None, self))
+
+    @property
     def position(self) -> tuple[int, KeyPath]:
         """The sort key for files and plans."""
         return list(SECTIONS).index(self.table[0]), self.table
@@ -107,14 +112,25 @@ def _without_defaults(fields: Mapping[str, Any], defaults: Fields) -> Fields:
 
 
 def is_same(one: object, other: object) -> bool:
-    """Compare two values as JSON, in which true is not 1. Numbers count with the precision that a node returns."""
-    if type(one) is type(other) and not (one and isinstance(one, dict | list)):
-        return one == other
-    return _as_json(one) == _as_json(other)
+    """Compare two values as JSON, in which true is not 1. Against a float, a number counts with that precision."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return one.keys() == other.keys() and all(is_same(one[name], other[name]) for name in one)
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and all(map(is_same, one, other))
+    one = _as_decoded(one)
+    other = _as_decoded(other)
+    if {type(one), type(other)} == {Decimal, float}:
+        return float(str(one)) == float(str(other))
+    return (
+        one == other
+        and isinstance(one, bool) == isinstance(other, bool)
+        and isinstance(one, int) == isinstance(other, int)
+    )
 
 
-def _as_json(value: object) -> str:
-    return json.dumps(value, sort_keys=True, default=lambda number: json.loads(str(number)))
+def _as_decoded(value: object) -> object:
+    """Convert a number such as 5e0, which is sent without a fraction or an exponent, and so returns as an integer."""
+    return int(value) if isinstance(value, Decimal) and value.as_tuple().exponent == 0 else value
 
 
 def references(fields: Fields) -> dict[str, Resource]:

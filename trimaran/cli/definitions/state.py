@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from decimal import Decimal
+from typing import TypeVar
 
-from trimaran.api.responses import QueueOut, QuotasOut, TopicOut
-from trimaran.cli.definitions.connection import OldNodeError, Progress
+from trimaran.api.responses import OwnerOut, QueueOut, QuotasOut, TopicOut
+from trimaran.cli.definitions.connection import OldNodeError, Progress, is_unsupported
+from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.push import exported_target
-from trimaran.cli.definitions.resources import Fields, Resource, definition, references
-from trimaran.cli.definitions.topics import topic_fields
+from trimaran.cli.definitions.resources import Fields, Kind, Resource, definition, references
+from trimaran.cli.definitions.topics import fields_of_labels
 from trimaran.cli.terminal.client import Client, Refused, path_of
-from trimaran.storage.roles import matcher
 from trimaran.storage.subscription_queues import is_subscription_queue
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 from trimaran.tasks.schedules import periodic_task
 
-_SNS_QUEUES = "queues of such subscriptions"
+SNS_QUEUES = "queues of such subscriptions"
+_R = TypeVar("_R")
 
 
 class ClusterState:
-    """The resources that the access key can see.
+    """The resources that the access key can see, and their owners.
 
-    *Unmanaged* resources belong to running programs. They are neither exported nor pruned, but a file may define them.
+    *Unmanaged* resources are temporary or follow from others. They are never exported or pruned, but a file may define
+    them.
     """
 
     def __init__(self, client: Client) -> None:
@@ -31,30 +36,29 @@ class ClusterState:
         self.definitions: dict[Resource, Fields] = {}
         self.unmanaged: dict[Resource, str] = {}
         self.queues = {each["queue"]: each for each in client.pages("/v1/queues", "queue", returns=QueueOut)}
+        self.subscribed: set[str] = set()
+        """The existing queues of subscriptions, including those that the access key does not cover."""
         self.unreadable: set[Resource] = set()
         """Push targets that were encrypted with another seal key."""
+        self.hidden: set[Kind] = set()
+        """The kinds of resource that the access key may not list."""
+        self.quota_usage: dict[Resource, Fields] = {}
         self._add_queues()
         self._add_push_targets()
         self._add_topics()
-        self._add_schedules()
-        self._has_quotas = self._add_quotas()
+        with self._unless_forbidden("schedule"):
+            self._add_schedules()
+        with self._unless_forbidden("quota"):
+            self._add_quotas()
+        # Owners are read last, so that a resource which a program creates meanwhile is not taken for a manual one.
+        owners = self._list("/v1/owners", "resource", OwnerOut)
+        self.has_owners = owners is not None
+        """Whether the cluster records owners, which it does from level 10."""
+        self._owners = {each["resource"]: Owner.of(each) for each in owners or ()}
 
-    def managed(self, scope: Sequence[str]) -> dict[Resource, Fields]:
-        """Return the definitions that a file with this scope is responsible for."""
-        is_in_scope = matcher(scope)
-        return {
-            resource: fields
-            for resource, fields in self.definitions.items()
-            if is_in_scope(resource.name) and resource not in self.unmanaged
-        }
-
-    def omissions(self, scope: Sequence[str]) -> list[str]:
-        """Describe the configuration that `managed` leaves out."""
-        is_in_scope = matcher(scope)
-        counts = Counter(reason for each, reason in self.unmanaged.items() if is_in_scope(each.name))
-        del counts[_SNS_QUEUES]
-        quotas = [] if self._has_quotas else ["quotas, which need an admin key"]
-        return [f"{reason} ({count:,})" for reason, count in counts.items()] + quotas
+    def owner(self, resource: Resource) -> Owner:
+        """Return the record of a resource's owner, which is empty if there is none."""
+        return self._owners.get(resource.identifier, Owner())
 
     def _add(self, resource: Resource, fields: Fields, unmanaged: str = "") -> None:
         self.definitions[resource] = definition(resource.kind, fields)
@@ -70,12 +74,14 @@ class ClusterState:
             fields = settings | {"attempts_max": AttemptLimits.of(settings).default, "tags": tags}
             is_temporary = settings.get("delete_unused_after_ms") and name not in targets
             reason = "queues that delete themselves" if is_temporary else ""
-            self._add(Resource("queue", name), fields, _SNS_QUEUES if is_subscription_queue(name) else reason)
+            self._add(Resource("queue", name), fields, SNS_QUEUES if is_subscription_queue(name) else reason)
 
     def _add_topics(self) -> None:
         topics = self._client.pages("/v1/topics", "topic", returns=TopicOut)
         for topic in topics:
-            self._add(Resource("topic", topic["topic"]), topic_fields(topic))
+            self._add(
+                Resource("topic", topic["topic"]), {"fifo": topic["fifo"]} | fields_of_labels(topic.get("labels", {}))
+            )
         names = [topic["topic"] for topic in topics if topic["subscriptions"]]
         for subscriptions in Progress("topics read", len(names)).run(self._read_subscriptions, names):
             for each in subscriptions:
@@ -86,10 +92,14 @@ class ClusterState:
                     reason = "SNS subscriptions of HTTP endpoints"
                 elif not each["queue_exists"] or Resource("queue", each["queue"]) in self.unmanaged:
                     reason = "subscriptions of queues that are missing or delete themselves"
+                if each["queue_exists"]:
+                    self.subscribed.add(each["queue"])
+                if "filter_text" in each:
+                    each["filter"] = json.loads(each["filter_text"], parse_float=Decimal)
                 self._add(Resource("subscription", each["topic"], each["subscription"]), each, reason)
 
     def _read_subscriptions(self, topic: str) -> list[Fields]:
-        return self._list(path_of("topic", topic, "subscriptions"), "subscription")
+        return self._list(path_of("topic", topic, "subscriptions"), "subscription", dict) or []
 
     def _add_schedules(self) -> None:
         for each in self._client.pages("/v1/schedules", "schedule", returns=dict):
@@ -99,7 +109,7 @@ class ClusterState:
             self._add(Resource("schedule", each["schedule"]), each, reason)
 
     def _add_push_targets(self) -> None:
-        for each in self._list("/v1/push-targets", "queue"):
+        for each in self._list("/v1/push-targets", "queue", dict) or ():
             resource = Resource("push", each["queue"])
             queue = Resource("queue", each["queue"])
             if queue in self.definitions and not is_subscription_queue(queue.name):
@@ -107,22 +117,25 @@ class ClusterState:
                 self.unreadable |= set() if each["url"] else {resource}
                 self.unmanaged.pop(queue, None)  # a queue with a target never deletes itself
 
-    def _add_quotas(self) -> bool:
+    def _add_quotas(self) -> None:
+        for each in self._client.request("GET", "/v1/quotas", returns=QuotasOut)["quotas"]:
+            self._add(quota := Resource("quota", each["pattern"]), dict(each["limits"]))
+            self.quota_usage[quota] = dict(each["used"])
+
+    @contextmanager
+    def _unless_forbidden(self, kind: Kind) -> Iterator[None]:
         try:
-            quotas = self._client.request("GET", "/v1/quotas", returns=QuotasOut)["quotas"]
+            yield
         except Refused as refused:
             if refused.status != 403:
                 raise
-            return False
-        for each in quotas:
-            self._add(Resource("quota", each["pattern"]), dict(each["limits"]))
-        return True
+            self.hidden.add(kind)
 
-    def _list(self, path: str, key: str) -> list[Fields]:
-        """Read a list. It is empty if its topic has just been deleted, or if the cluster is too old to have it."""
+    def _list(self, path: str, key: str, entry: type[_R]) -> list[_R] | None:
+        """Read a list; None if its topic has just been deleted, or if the cluster is too old to have it."""
         try:
-            return self._client.pages(path, key, returns=dict)
+            return self._client.pages(path, key, returns=entry)
         except Refused as refused:
-            if refused.status != 404 and refused.slug != "upgrade-not-finished":
+            if not is_unsupported(refused):
                 raise
-            return []
+            return None

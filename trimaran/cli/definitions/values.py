@@ -11,9 +11,9 @@ from decimal import Decimal
 from difflib import get_close_matches
 from typing import Any
 
-from trimaran.api.input.values import parse_bool, parse_duration_ms, parse_size
+from trimaran.api.input.values import parse_bool, parse_count, parse_duration_ms, parse_size
 from trimaran.cli.definitions.resources import Fields, Variable
-from trimaran.storage.operations.topics import SCOPE_LABEL
+from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
 
 NESTING_MAX = 100
@@ -46,8 +46,8 @@ def convert(key: str, name: str, value: Any, default: object) -> Any:
         return _labels(name, value)
     if isinstance(default, bool):
         return parse_bool(str(value))
-    if isinstance(value, str) and isinstance(default, int) and value.strip().isdecimal():
-        return int(value)
+    if isinstance(value, str) and (isinstance(default, int) or name == "priority"):
+        return parse_count(value)
     return value.strip().lower() if name in _CHOICES and isinstance(value, str) else value
 
 
@@ -56,8 +56,8 @@ def _labels(field: str, value: object) -> Fields:
         raise ValueError('expected a table of strings, such as { name = "1" }')
     if field == "tags" and DEFAULT_ATTEMPTS_TAG in value:
         raise ValueError(f"task workers maintain the tag {DEFAULT_ATTEMPTS_TAG}: remove it")
-    if field == "sns" and any(name == SCOPE_LABEL or ":" in name for name in value):
-        raise ValueError(f"use dedup_scope for {SCOPE_LABEL}, and tags for tags")
+    if field == "sns" and (value.get(SCOPE_LABEL) == GROUP_SCOPE or any(":" in name for name in value)):
+        raise ValueError(f'use dedup_scope = "group" for {GROUP_SCOPE}, and tags for tags')
     return {name: text for name, text in value.items() if text or field != "sns"}
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from trimaran.api.input.values import format_size
 from trimaran.cli.definitions.resources import NESTED_DEFAULTS, Fields, KeyPath, Resource, Variable
 
+_encode = msgspec.json.Encoder(decimal_format="number").encode
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 _UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
@@ -36,7 +38,7 @@ def assignment(name: str, value: Any) -> str:
         return f"{name} = {_table([assignment(*each) for each in value.items()])}"
     # A filter is written as JSON text, because it may contain null, which TOML lacks.
     if name == "filter":
-        value = json.dumps(value, ensure_ascii=False, default=float)
+        value = msgspec.json.format(_encode(value), indent=0).decode()
     elif name.endswith("_ms") and value:
         value = next(f"{value // length}{unit}" for unit, length in _UNITS_MS.items() if value % length == 0)
     elif "bytes" in name and value and value % 1024 == 0:

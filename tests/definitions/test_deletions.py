@@ -1,0 +1,76 @@
+"""`trimaran apply --prune` asks before it drops workflows or cuts off consumers."""
+
+import asyncio
+
+import pytest
+
+from tests.api.keys import make_key
+from trimaran.cli.definitions import command
+from trimaran.storage.operations.search import ListWaiting, WaitingConsumer, WaitingList
+
+CHAIN = {"nodes": [{"chain": 2}, {"queue": "resize", "message": {"body": "1"}}, {"message": {"body": "2"}}]}
+BOTH = "[queues.resize]\n[queues.publish]\n"
+
+
+async def test_prune_counts_the_waiting_steps_of_unfinished_workflows(operator):
+    await operator.apply(BOTH)
+    for number in range(204):
+        await operator.http("POST", f"queues/publish/workflows/w{number}", CHAIN)
+    await operator.http("POST", "queues/publish/workflows/w0/cancel")
+    plan = await operator.apply("[queues.resize]", "--prune", "--json", code=2)
+    assert (plan["messages_dropped"], plan["needs_confirmation"]) == (203, True)
+    assert plan["changes"][0]["warnings"] == ["deletes 203 unfinished workflows with 203 waiting steps"]
+    assert "! may block 203 workflows of other queues" in await operator.diff("[queues.publish]", "--prune", code=5)
+
+
+async def test_prune_counts_workflows_that_the_key_cannot_see(operator, monkeypatch):
+    await operator.apply(BOTH)
+    await operator.http("POST", "queues/publish/workflows/w", CHAIN)
+    make_key(operator.node, "A" * 20, "secret", "admin")
+    make_key(operator.node, "M" * 20, "secret", "manager", "publish*")
+    monkeypatch.setenv("TRIMARAN_KEY", f"{'M' * 20}:secret")
+    assert "! deletes 1 unfinished workflow" in await operator.apply("[queues.publish-2]", "--prune", code=2)
+
+
+async def test_prune_keeps_a_queue_whose_workflow_began_during_confirmation(operator, monkeypatch):
+    await operator.apply(BOTH)
+    await operator.send("publish", 1)
+    loop, start = asyncio.get_running_loop(), operator.http("POST", "queues/publish/workflows/w", CHAIN)
+    monkeypatch.setattr(command, "confirm", lambda *_, **__: asyncio.run_coroutine_threadsafe(start, loop).result())
+    assert "workflows have begun" in await operator.apply("[queues.resize]", "--prune", code=1)
+    assert "[queues.publish]" in await operator.export()
+
+
+async def test_prune_asks_before_it_deletes_an_empty_queue_with_a_consumer(operator, monkeypatch):
+    await operator.apply(BOTH)
+    submit = operator.node.client.submit
+
+    async def with_a_consumer(operation, *arguments, **options):
+        reply = await submit(operation, *arguments, **options)
+        waiting = WaitingList([WaitingConsumer("", 2, 2, 0, False)], 0)
+        return type(reply)(waiting, reply.block) if operation == ListWaiting("publish") else reply
+
+    monkeypatch.setattr(operator.node.client, "submit", with_a_consumer)
+    assert "which have 2 waiting receives" in await operator.apply("[queues.resize]", "--prune", code=2)
+    await operator.apply("[queues.publish]", "--prune")
+
+
+@pytest.mark.parametrize(
+    ("rest", "error"),
+    [
+        ("[queues.a]\n[topics.t.subscriptions.s]\nqueue = 'a'", "! stops the requests to its endpoint"),
+        ("[queues.a]\n{push}\n[topics.t]", "! stops its messages to the queue a"),
+        ("[queues.a]\n{push}\n[topics.t.subscriptions.renamed]\nqueue = 'a'", None),
+    ],
+)
+async def test_prune_asks_before_it_cuts_off_a_subscriber(operator, rest, error):
+    push = f"push.url = '{operator.endpoint.url}'"
+    await operator.apply(f"[queues.a]\n{push}\n[topics.t.subscriptions.s]\nqueue = 'a'")
+    assert (error or "Applied.") in await operator.apply(rest.format(push=push), "--prune", code=2 if error else 0)
+
+
+async def test_prune_asks_before_a_file_with_only_a_scope_deletes_everything(operator):
+    await operator.apply('scope = "a*"\n[queues.a]')
+    assert "deletes everything that the file owns" in await operator.apply('scope = "a*"', "--prune", code=2)
+    await operator.apply('scope = "a*"', "--prune", "--yes")
+    assert await operator.export() == ""

@@ -1,0 +1,68 @@
+"""Plans the deletions of `--prune`, with the work that each one drops and the consumers that it cuts off."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+
+from trimaran.cli.definitions.changes import Change, Request
+from trimaran.cli.definitions.connection import Progress
+from trimaran.cli.definitions.consumers import unfinished_workflows, waiting_receives, workflows_with_steps
+from trimaran.cli.definitions.losses import counted, loss_by_deletion, loss_without_target
+from trimaran.cli.definitions.resources import Fields, Resource
+from trimaran.cli.definitions.state import ClusterState
+from trimaran.cli.definitions.writer import dotted
+from trimaran.cli.terminal.client import Client
+
+
+class Deletions:
+    """The deletions that turn `state` into `final`."""
+
+    def __init__(self, client: Client, state: ClusterState, final: Mapping[Resource, Fields]) -> None:
+        self._client = client
+        self._state = state
+        self._final = final
+        self._subscriptions: dict[str, list[Resource]] = defaultdict(list)
+        """The remaining subscriptions, by queue."""
+        for resource, fields in final.items():
+            if resource.kind == "subscription":
+                self._subscriptions[fields["queue"]].append(resource)
+        self._workflows = Counter[str]()
+
+    def plan(self, deleted: Collection[Resource]) -> list[Change]:
+        """Return a change for each resource. Raises `CommandError`."""
+        if any(each.kind == "queue" for each in deleted):
+            remaining = [name for name in self._state.queues if Resource("queue", name) in self._final]
+            self._workflows = workflows_with_steps(self._client, remaining)
+        return Progress("deletions checked", len(deleted)).run(self._deletion, deleted)
+
+    def _deletion(self, resource: Resource) -> Change:
+        if resource.kind == "queue":
+            return self._of_queue(resource)
+        change = Change("delete", resource, [Request("DELETE")], [])
+        if resource.kind == "push":
+            change.disruptions.append("stops the requests to its endpoint, and deletes its signing secret")
+            if "delete_unused_after_ms" in self._final.get(Resource("queue", resource.name), {}):
+                change.loss = loss_without_target(self._state.queues[resource.name])
+        elif resource.kind == "subscription":
+            queue = self._state.definitions[resource]["queue"]
+            is_renamed = any(
+                each.name == resource.name and each not in self._state.definitions
+                for each in self._subscriptions[queue]
+            )
+            if not is_renamed and (queue not in self._state.queues or Resource("queue", queue) in self._final):
+                change.disruptions.append(f"stops its messages to the queue {queue}, which stays")
+        return change
+
+    def _of_queue(self, resource: Resource) -> Change:
+        name = resource.name
+        queue = self._state.queues[name]
+        workflows = unfinished_workflows(self._client, name)
+        request = Request("DELETE", suffix=f"?last_id={queue['last_id']}")
+        change = Change("delete", resource, [request], [], loss_by_deletion(queue, workflows), workflows=workflows)
+        if count := self._workflows[name]:
+            change.disruptions.append(f"may block {counted(count, 'workflow')} of other queues, with steps in this one")
+        if count := waiting_receives(self._client, name):
+            change.disruptions.append(f"cuts off its consumers, which have {counted(count, 'waiting receive')}")
+        change.disruptions += [f"cuts off [{dotted(each.table)}]" for each in self._subscriptions[name]]
+        return change

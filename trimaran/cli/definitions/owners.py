@@ -1,0 +1,67 @@
+"""Decides which resources and settings belong to a file, and which to other files and to running programs.
+
+A file is identified by its scope. It stays the same file when patterns are added to that scope.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from trimaran.api.responses import OwnerOut
+from trimaran.cli.definitions.resources import Fields, Kind
+from trimaran.cli.definitions.topics import fields_of_labels, labels_of
+from trimaran.storage.limits import OWNER_PATTERNS_MAX
+
+_MAPS = ("tags", "sqs")
+
+
+class Owner(NamedTuple):
+    """The cluster's record for a resource. Without one, the resource was made by hand or before level 10."""
+
+    scope: tuple[str, ...] = ()
+    file_settings: frozenset[str] = frozenset()
+    by_program: bool = False
+    program_settings: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, listed: OwnerOut) -> Owner:
+        """Convert an entry of the API's list."""
+        file_settings = frozenset(listed["file_settings"])
+        return cls(tuple(listed["scope"]), file_settings, listed["by_program"], frozenset(listed["program_settings"]))
+
+    @property
+    def is_program(self) -> bool:
+        """Whether a program has created the resource, and no file has defined it since."""
+        return self.by_program and not self.scope
+
+    def is_file(self, scope: Collection[str]) -> bool:
+        """Whether the file with this scope has applied the resource."""
+        return bool(self.scope) and all(pattern in scope for pattern in self.scope)
+
+    def is_other_file(self, scope: Collection[str]) -> bool:
+        """Whether a file with another scope has applied the resource. A file without a scope yields to any other."""
+        return self.scope not in ((), ("*",)) and not self.is_file(scope)
+
+
+def recorded_scope(scope: Sequence[str]) -> tuple[str, ...]:
+    """Return the patterns of a scope that the cluster records."""
+    return tuple(sorted(set(scope))[:OWNER_PATTERNS_MAX])
+
+
+def settings_of(kind: Kind, fields: Fields) -> Fields:
+    """Return a definition's values under the names of the record, which has each member of a string map separately."""
+    if kind == "topic":
+        others = {name: value for name, value in fields.items() if name == "fifo"}
+        return others | {f"labels.{name}": text for name, text in labels_of(fields).items()}
+    members = {f"{field}.{name}": text for field in _MAPS for name, text in fields.get(field, {}).items()}
+    return {name: value for name, value in fields.items() if name not in _MAPS} | members
+
+
+def fields_of(settings: Fields) -> Fields:
+    """The inverse of `settings_of`."""
+    fields: Fields = {}
+    for name, value in settings.items():
+        field, dot, member = name.partition(".")
+        fields[field] = fields.get(field, {}) | {member: value} if dot else value
+    return fields_of_labels(fields.pop("labels")) | fields if "labels" in fields else fields
