@@ -1,6 +1,7 @@
 """Runs PostgreSQL and PgBouncer on loopback. `make test-setup` unpacks them."""
 
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -64,16 +65,43 @@ class Postgres(Server):
 
     def __init__(self, directory):
         super().__init__(directory)
-        data = directory / "postgres"
-        created = self._spawn("initdb", "--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust", "-U", "shop", data)
-        assert created.wait() == 0, self._log.read_text()
-        self.command = ("postgres", "-D", data, "-h", "127.0.0.1", "-p", str(self.port), "-k", "")
+        self.data = directory / "postgres"
+        self._create()
+        self.command = ("postgres", "-D", self.data, "-h", "127.0.0.1", "-p", str(self.port), "-k", "")
+
+    def _create(self):
+        options = ("--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust", "-U", "shop")
+        assert self._spawn("initdb", *options, self.data).wait() == 0, self._log.read_text()
+
+    def stop(self):
+        """Stop after a checkpoint."""
+        self._process.send_signal(signal.SIGINT)
+        self._process.wait()
 
     def create_database(self):
         name = f"shop_{uuid4().hex}"
         with psycopg.connect(self.url("postgres"), autocommit=True) as connection:
             connection.execute(f"CREATE DATABASE {name}")
         return name
+
+
+class Standby(Postgres):
+    """A streaming replica. Creating it restarts the primary."""
+
+    def __init__(self, directory, primary):
+        self._primary = primary
+        super().__init__(directory)
+
+    def _create(self):
+        self._primary.stop()
+        shutil.copytree(self._primary.data, self.data)
+        self._primary.start()
+        (self.data / "standby.signal").touch()
+        (self.data / "postgresql.auto.conf").write_text(f"primary_conninfo = '{self._primary.url('postgres')}'\n")
+
+    def promote(self):
+        with psycopg.connect(self.url("postgres"), autocommit=True) as connection:
+            assert connection.execute("SELECT pg_promote()").fetchone() == (True,)
 
 
 class PgBouncer(Server):

@@ -188,10 +188,10 @@ async def test_outbox_works_with_asynchronous_drivers(shop):
         job, chain = await outbox.enqueue(double.bind(4)), await outbox.enqueue(app.chain(double.bind(3), double))
         await session.commit()
         results = AsyncOutboxJob.of(double, job.id).result(60), chain.result(60)
-        assert await asyncio.gather(*results, Relay(engine.url, client.url).drain()) == [8, 12, 4]
+        assert await asyncio.gather(*results, Relay(engine, client.url).drain()) == [8, 12, 4]
         assert await bodies(client) == ["sent", "published"]
-    with pytest.raises(ValueError, match="pass the URL"):
-        Relay(engine)
+    with pytest.raises(ValueError, match="a database URL or an engine, not AsyncSession"):
+        Relay(session)
     await engine.dispose()
 
 

@@ -13,7 +13,7 @@ from trimaran.outbox.django import stored_rows
 from trimaran.outbox.django.database import DjangoDatabase
 
 
-def outbox_database(options: dict[str, Any]) -> DjangoDatabase:
+def outbox_database(options: dict[str, Any], *, read_only: bool = False) -> DjangoDatabase:
     """Return the database that a backend's options name, without connecting. Raises `ImproperlyConfigured`."""
     alias = options["OUTBOX"]
     if not isinstance(alias, str) or alias not in settings.DATABASES:
@@ -26,7 +26,7 @@ def outbox_database(options: dict[str, Any]) -> DjangoDatabase:
                 "same URL and KEY"
             )
     try:
-        return DjangoDatabase(alias)
+        return DjangoDatabase(alias, read_only=read_only)
     except ValueError as error:
         raise ImproperlyConfigured(str(error)) from None
 
@@ -37,7 +37,7 @@ def waiting_message(alias: str, queue: str, uuid: str) -> dict[str, Any] | None:
     return json.loads(row[0].message) | {"attempts": 0, "timestamp": row[0].created_at.isoformat()} if row else None
 
 
-def load_project(alias: str | None) -> tuple[DjangoDatabase, dict[str, Any]]:
+def load_project(alias: str | None, *, read_only: bool) -> tuple[DjangoDatabase, dict[str, Any]]:
     """Set up Django for a command. Returns the database, and the options of its backend. Raises `ValueError`."""
     try:
         django.setup()
@@ -50,6 +50,6 @@ def load_project(alias: str | None) -> tuple[DjangoDatabase, dict[str, Any]]:
         # A database that only `Outbox` writes to is relayed to the cluster of the project's tasks.
         others = (each.get("OPTIONS", {}) for each in backends if each.get("BACKEND", "").startswith("trimaran."))
         options: dict[str, Any] = by_alias.get(alias) or next(others, {})
-        return outbox_database(options | {"OUTBOX": alias}), options
+        return outbox_database(options | {"OUTBOX": alias}, read_only=read_only), options
     except ImproperlyConfigured as error:
         raise ValueError(str(error)) from error

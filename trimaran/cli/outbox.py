@@ -108,7 +108,7 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
     async def read(store: Store) -> tuple[list[Backlog], list[ParkedRow]]:
         return await store.backlogs(), await store.parked(PARKED_SHOWN_MAX)
 
-    backlogs, parked = _with_store(_open(database, django, using)[0], read)
+    backlogs, parked = _with_store(_open(database, django, using, read_only=True)[0], read)
     if json:
         print_json({"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]})
     elif not backlogs:
@@ -182,11 +182,8 @@ def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool
 
 def _with_store(database: Database, work: Callable[[Store], Awaitable[T]]) -> T:
     async def run() -> T:
-        store = Store(database)
-        try:
+        async with Store(database) as store:
             return await work(store)
-        finally:
-            await store.close()
 
     try:
         return asyncio.run(run())
@@ -194,28 +191,30 @@ def _with_store(database: Database, work: Callable[[Store], Awaitable[T]]) -> T:
         raise CommandError(str(error)) from error
 
 
-def _open(url: str | None, is_django: bool, alias: str | None) -> tuple[Database, dict[str, Any]]:
+def _open(
+    url: str | None, is_django: bool, alias: str | None, *, read_only: bool = False
+) -> tuple[Database, dict[str, Any]]:
     """Return the database, and the `OPTIONS` of its Django task backend."""
     if is_django:
         if url and url != os.environ.get("TRIMARAN_OUTBOX"):
             raise UsageError("give either --django or --database, not both")
-        return _open_django(alias)
+        return _open_django(alias, read_only=read_only)
     if alias is not None or not url:
         raise UsageError("name the database with --database URL, or with --django and optionally --using ALIAS")
     try:
-        return open_database(url), {}
+        return open_database(url, read_only=read_only), {}
     except ValueError as error:
         raise UsageError(str(error)) from error
 
 
-def _open_django(alias: str | None) -> tuple[Database, dict[str, Any]]:
+def _open_django(alias: str | None, *, read_only: bool) -> tuple[Database, dict[str, Any]]:
     if not os.environ.get("DJANGO_SETTINGS_MODULE"):
         raise UsageError("--django needs the project's settings: set DJANGO_SETTINGS_MODULE")
     sys.path.insert(0, os.getcwd())
     try:
         from trimaran.adapters.django_outbox import load_project
 
-        return load_project(alias)
+        return load_project(alias, read_only=read_only)
     except ImportError as error:
         raise UsageError(f"cannot load the Django project: {error}. Run this in its directory") from error
     except ValueError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, runtime_checkable
 
@@ -12,17 +13,15 @@ ROWS = "trimaran_outbox"
 CLAIMS = "trimaran_outbox_claim"
 """The name of the table of the relays' claims on destinations."""
 DIALECTS = ("postgresql", "sqlite")
-CONNECTION_TIMEOUTS = {
-    "connect_timeout": 10,
-    "keepalives_idle": 10,
-    "keepalives_interval": 5,
-    "tcp_user_timeout": 30_000,
-}
-"""Defaults for libpq. Without them, a relay would wait for hours on a database machine that has vanished."""
+STATEMENT_TIMEOUT_S = 60.0
 
 
 class DatabaseError(TrimaranError):
     """The outbox's database could not be reached, or rejected a statement."""
+
+
+class NoOutbox(DatabaseError):
+    """The database lacks the outbox's tables."""
 
 
 @runtime_checkable
@@ -49,5 +48,19 @@ def database_error(error: BaseException, how_to_create: str) -> DatabaseError:
     """Convert a driver's error, without the lines that quote the statement."""
     cause = str(error).strip().partition("\n")[0] or type(error).__name__
     if ROWS in cause and ("no such table" in cause or "does not exist" in cause):
-        return DatabaseError(f"the database has no outbox ({cause}): {how_to_create}")
-    return DatabaseError(f"cannot use the outbox's database: {cause}")
+        return NoOutbox(f"the database has no outbox ({cause}): {how_to_create}")
+    remedy = "; end the transaction that has locked the outbox or its rows" if "lock timeout" in cause else ""
+    return DatabaseError(f"cannot use the outbox's database: {cause}{remedy}")
+
+
+def with_values(dialect: str, sql: str, parameters: Mapping[str, str | int]) -> str:
+    """Replace each `:name` by a literal. A request with bound parameters could have only one statement."""
+
+    def literal(found: re.Match[str]) -> str:
+        if isinstance(value := parameters[found[1]], int):
+            return str(value)
+        value = value.replace("'", "''")
+        # Unlike a plain literal, one with an E does not depend on `standard_conforming_strings`.
+        return "E'" + value.replace("\\", "\\\\") + "'" if dialect == "postgresql" else f"'{value}'"
+
+    return re.sub(r":(\w+)", literal, sql)

@@ -19,7 +19,8 @@ from trimaran.outbox.sender import Sender
 from trimaran.outbox.store import ClaimLost, Lag, Store
 
 if TYPE_CHECKING:
-    from sqlalchemy import URL, Engine
+    from sqlalchemy import URL, Connection, Engine
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 POLL_S = 0.1
 IDLE_FACTOR = 5
@@ -42,14 +43,14 @@ LOG_INTERVAL_S = LAG_WARNING_S = 60.0
 log = logging.getLogger("trimaran")
 
 
-def open_database(database: str | URL | Engine | Database) -> Database:
+def open_database(database: object, *, read_only: bool = False) -> Database:
     """Return a `Database`, without connecting. Raises `ValueError` if it is not supported."""
-    if isinstance(database, Database):
+    if isinstance(database, Database) and isinstance(database.dialect, str):  # SQLAlchemy's connections match too.
         return database
     try:
-        from trimaran.outbox.sqlalchemy.database import EngineDatabase
+        from trimaran.outbox.sqlalchemy.database import open_sqlalchemy
 
-        return EngineDatabase(database)
+        return open_sqlalchemy(database, read_only=read_only)
     except ImportError as error:
         raise ValueError(f"{error}: the outbox needs its extra: pip install '/path/to/trimaran[outbox]'") from None
 
@@ -79,7 +80,8 @@ class Relay:
     `trimaran work` and `trimaran outbox relay` run one. Use this class in tests, or to embed one in your own program.
 
     Args:
-        database: A SQLAlchemy URL, or a blocking `Engine`.
+        database: A SQLAlchemy URL or engine. Of an `AsyncEngine`, only the URL is used. In a test, it can also be a
+            connection, in whose transaction `drain` then works.
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
         key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`. All relays of an outbox need the same one.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
@@ -90,7 +92,7 @@ class Relay:
 
     def __init__(
         self,
-        database: str | URL | Engine | Database,
+        database: str | URL | Engine | AsyncEngine | Connection | AsyncConnection | Database,
         urls: str | None = None,
         *,
         key: str | None = None,
@@ -121,6 +123,8 @@ class Relay:
 
     async def run(self) -> None:
         """Send rows until `stop` is called. Errors of the database and of the cluster are logged and retried."""
+        if getattr(self._database, "is_shared", False):
+            raise ValueError("a running relay needs a connection of its own: pass the engine, or call drain()")
         async with self._connected() as store, asyncio.TaskGroup() as group:
             log.info("outbox relay started")
             polling = group.create_task(self._poll(store, group))
@@ -156,12 +160,11 @@ class Relay:
 
     @asynccontextmanager
     async def _connected(self) -> AsyncIterator[Store]:
-        store = Store(self._database)
-        try:
-            yield store
-        finally:
-            await self._nodes.close()
-            await store.close()
+        async with Store(self._database) as store:
+            try:
+                yield store
+            finally:
+                await self._nodes.close()
 
     async def _poll(self, store: Store, group: asyncio.TaskGroup) -> None:
         while True:

@@ -22,8 +22,9 @@ import msgspec
 
 from trimaran.client.errors import APIError, Conflict, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
+from trimaran.outbox.database import DatabaseError
 from trimaran.outbox.rows import DESTINATION, WORKFLOWS, InvalidRow, readable, to_message
-from trimaran.outbox.store import CLAIM_S, Batch, Claim, Store
+from trimaran.outbox.store import CLAIM_S, Batch, Claim, ClaimLost, Store
 
 BATCH_ROWS_MAX = 1000
 BATCH_BYTES_MAX = 512 * 1024
@@ -60,6 +61,8 @@ class Sender:
         self._name = destination.partition("/")[2]
         self._rows_max = self._rows_limit = 1 if self._has_workflows else BATCH_ROWS_MAX
         """It halves after a rejection and doubles after a success, which isolates an invalid row."""
+        self._confirmed_key = ""
+        """The key of the last confirmed batch. A lock can keep its rows for longer than the cluster keeps a key."""
         self.sent = 0
 
     async def take_turn(self) -> bool:
@@ -68,7 +71,7 @@ class Sender:
         Raises:
             APIError, Unavailable: The destination accepts nothing at the moment.
             ClaimLost: Another relay has taken over.
-            DatabaseError: The database failed. The claim expires.
+            DatabaseError: The database failed, or another transaction has locked a row.
         """
         # Look for a sendable row before claiming. A claim writes to the database, and rows that wait behind a parked
         # row would cause that write at every poll.
@@ -83,6 +86,10 @@ class Sender:
             has_more = await self._send_oldest(claim)
         except (APIError, Unavailable) as error:
             await self._store.suspend(claim, str(error))
+            raise
+        except DatabaseError as error:
+            with suppress(DatabaseError, ClaimLost):
+                await self._store.suspend(claim, str(error))
             raise
         await self._store.release(claim)
         return has_more
@@ -172,6 +179,8 @@ class Sender:
             raise rows.body
         # If the table was truncated, the batch's ids can belong to new rows. Those must not count as sent.
         key = f"{batch.key}-{rows.digest}"
+        if key == self._confirmed_key:
+            return
         try:
             await self._post(rows, key)
         except NotFound as error:
@@ -182,6 +191,7 @@ class Sender:
                 with suppress(Conflict):
                     await self._nodes.request("PUT", f"/v1/queues/{quote(name, safe='')}", each, only_new=True)
             await self._post(rows, key)
+        self._confirmed_key = key
 
     async def _post(self, rows: _Content, key: str) -> None:
         path = f"/v1/{self.destination}/messages"

@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 from uuid import uuid4
 
 import msgspec
 
-from trimaran.outbox.database import CLAIMS, ROWS, Database
+from trimaran.outbox.database import CLAIMS, ROWS, STATEMENT_TIMEOUT_S, Database, DatabaseError
 from trimaran.outbox.rows import ROW_BYTES_MAX, WORKFLOWS
 from trimaran.tasks.runtime.threads import Threads
 
 CLAIM_S = 5.0
 """Another relay may take over a claim that has not been renewed for this long, by the database's clock."""
 ERROR_CHARACTERS_MAX = 1000
+RESPONSE_TIMEOUT_S = STATEMENT_TIMEOUT_S + 10
+"""A frozen server or pooler enforces no timeout, and an application's engine may have no keepalives."""
 
 
 class _Dialect(NamedTuple):
@@ -29,6 +31,8 @@ class _Dialect(NamedTuple):
     message_bytes: str
     has_id: str
     """The condition that a row's id is in the JSON array `:ids`."""
+    short_wait: str
+    """A true condition that shortens the wait for locked rows, during which no other destination is served."""
 
 
 _DIALECTS = {
@@ -37,12 +41,14 @@ _DIALECTS = {
         "date_part('epoch', clock_timestamp() - {})",
         "octet_length(message)",
         "id = ANY(CAST(translate(:ids, '[]', '{}') AS bigint[]))",
+        "(SELECT set_config('lock_timeout', '50ms', true) IS NOT NULL)",
     ),
     "sqlite": _Dialect(
         "datetime('now')",
         "(julianday('now') - julianday({})) * 86400",
         "length(CAST(message AS blob))",
         "id IN (SELECT value FROM json_each(:ids))",
+        "true",
     ),
 }
 _OWN_CLAIM = "destination = :destination AND token = :token"
@@ -103,11 +109,16 @@ class Store:
         self._threads = Threads()
         self._lock = asyncio.Lock()
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
     async def close(self) -> None:
         """Close the connection, unless a cancelled statement still uses it."""
         try:
-            if not self._threads.running:
-                await self._threads.submit(self._database.close)
+            await self._threads.submit(self._database.close)
         finally:
             self._threads.close()
 
@@ -201,12 +212,13 @@ class Store:
         This commit must wait for the disk. A relay may not notice a crash of the database, and would then replace the
         batch although its rows are back.
         """
-        sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED}"
+        sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED} AND {self._sql.short_wait}"
         await self._run(sql, ids=_json(ids), **claim._asdict())
 
     async def park(self, claim: Claim, row_id: int, error: str) -> None:
         """Store the reason why a row was rejected. Raises `ClaimLost`."""
-        sql = f"UPDATE {ROWS} SET error = :error WHERE id = :id AND {_IS_CLAIMED} RETURNING id"
+        condition = f"id = :id AND {_IS_CLAIMED} AND {self._sql.short_wait}"
+        sql = f"UPDATE {ROWS} SET error = :error WHERE {condition} RETURNING id"
         if not await self._run(sql, id=row_id, error=_storable(error), **claim._asdict()):
             raise ClaimLost
 
@@ -266,7 +278,12 @@ class Store:
 
     async def _run(self, sql: str, **parameters: Any) -> Sequence[Sequence[Any]]:
         async with self._lock:
-            rows: Sequence[Sequence[Any]] = await self._threads.submit(partial(self._database.execute, sql, parameters))
+            running = self._threads.submit(partial(self._database.execute, sql, parameters))
+            try:
+                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                    rows: Sequence[Sequence[Any]] = await running
+            except TimeoutError:
+                raise DatabaseError(f"the outbox's database did not respond in {RESPONSE_TIMEOUT_S:g} s") from None
         return rows
 
 

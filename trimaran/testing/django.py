@@ -19,7 +19,8 @@ from trimaran.adapters.django_app import OBSERVERS, DjangoApp
 from trimaran.client.background import in_background
 from trimaran.client.options import Duration
 from trimaran.django import TrimaranBackend
-from trimaran.outbox.django.database import DjangoDatabase, execute
+from trimaran.outbox.database import with_values
+from trimaran.outbox.django.database import DjangoDatabase
 from trimaran.outbox.relay import Relay
 from trimaran.testing.cluster import IDLE_TIMEOUT_S, InMemoryCluster, TestClient
 
@@ -143,7 +144,12 @@ class _TestDatabase:
         self._in_test_thread = in_test_thread
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Any:
-        return self._in_test_thread(lambda: execute(connections[self._alias], sql, parameters))
+        def run() -> Any:
+            with connections[self._alias].cursor() as cursor:
+                cursor.execute(with_values(self.dialect, sql, parameters))
+                return cursor.fetchall() if cursor.description else []
+
+        return self._in_test_thread(run)
 
     def close(self) -> None:
         """The test's connection stays open."""

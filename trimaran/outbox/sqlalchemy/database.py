@@ -2,49 +2,99 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
-from functools import cache
+from contextlib import closing
+from importlib import import_module
 from typing import Any
 
-from sqlalchemy import URL, Engine, create_engine, make_url, text
+from sqlalchemy import URL, Connection, Engine, NullPool, create_engine, make_url
 from sqlalchemy.exc import ArgumentError, SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-from trimaran.outbox.database import CONNECTION_TIMEOUTS, check_dialect, database_error
+from trimaran.outbox.connection import OwnConnection, last_rows, libpq_defaults
+from trimaran.outbox.database import Database, check_dialect, database_error, with_values
 
 HOW_TO_CREATE = "add outbox_table(metadata) to your models and migrate, or check the database's URL"
 ASYNCPG_ONLY = ("prepared_statement_cache_size", "statement_cache_size", "command_timeout", "timeout", "direct_tls")
-_statement = cache(text)
 
 
-class EngineDatabase:
-    """A `Database` on the application's engine, or on an engine of its own."""
+def open_sqlalchemy(given: object, *, read_only: bool) -> Database:
+    """Return the `Database` for a URL, an engine or a connection, without connecting. Raises `ValueError`."""
+    if isinstance(given, Connection | AsyncConnection):
+        return SharedConnection(given)
+    if isinstance(given, AsyncEngine) or (isinstance(given, Engine) and given.dialect.is_async):
+        given = given.url
+    if isinstance(given, str | URL):
+        return EngineDatabase(_create_engine(given, read_only=read_only), read_only=read_only)
+    if not isinstance(given, Engine):
+        raise ValueError(f"the relay needs a database URL or an engine, not {type(given).__name__}")
+    return EngineDatabase(given, read_only=read_only)
 
-    def __init__(self, database: str | URL | Engine) -> None:
-        self._is_own = isinstance(database, str | URL)
-        self._engine = _create_engine(database) if isinstance(database, str | URL) else database
-        if not isinstance(self._engine, Engine) or self._engine.dialect.is_async:
-            raise ValueError(f"the relay needs a blocking Engine or a URL, not {type(database).__name__}: pass the URL")
-        self.dialect = check_dialect(self._engine.dialect.name)
+
+class EngineDatabase(OwnConnection):
+    """Connects with an engine's arguments and hooks. On PostgreSQL, it takes no connection from the engine's pool."""
+
+    def __init__(self, engine: Engine, *, read_only: bool) -> None:
+        super().__init__(check_dialect(engine.dialect.name), read_only=read_only)
+        self._engine = engine
+        # An SQLite database in memory exists only in the pool's connection.
+        self._pool = engine.pool.recreate() if self.dialect == "postgresql" else None
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """See `Database.execute`."""
+        rows = super().execute(sql, parameters)
+        if self._pool is None and not isinstance(self._engine.pool, NullPool):
+            self.close()  # The application may need this connection of its pool.
+        return rows
+
+    def _connect(self) -> Connection:
+        if self._pool is None:
+            return self._engine.connect().execution_options(isolation_level="AUTOCOMMIT")
+        connection = Connection(self._engine, self._pool.connect())
         try:
-            with self._engine.connect() as connection:
-                result = connection.execution_options(isolation_level="AUTOCOMMIT").execute(_statement(sql), parameters)
-                rows = result.cursor.fetchall() if result.returns_rows else []
-                result.close()
-                connection.commit()  # An event hook may have sent BEGIN, as SQLAlchemy recommends for SQLite.
-                return rows
-        except (SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
+            return connection.execution_options(isolation_level="AUTOCOMMIT")
+        finally:
+            connection.detach()
+
+    def _run(self, connection: Connection, sql: str) -> Sequence[Sequence[Any]]:
+        with closing(connection.connection.cursor()) as cursor:
+            rows = last_rows(cursor, sql)
+        connection.connection.commit()  # With its argument `autocommit=False`, sqlite3 ignores the isolation level.
+        return rows
+
+    def _converted(self, error: Exception) -> Exception:
+        if not isinstance(error, (SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error)):
+            return error
+        return database_error(getattr(error, "orig", None) or error, HOW_TO_CREATE)
+
+
+class SharedConnection:
+    """A `Database` inside the transaction of a test's connection. It neither commits nor closes that connection."""
+
+    is_shared = True
+
+    def __init__(self, connection: Connection | AsyncConnection) -> None:
+        self.dialect = check_dialect(connection.dialect.name)
+        self._connection = connection
+        self._loop = asyncio.get_running_loop() if isinstance(connection, AsyncConnection) else None
+
+    def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        """See `Database.execute`."""
+        sql = with_values(self.dialect, sql, parameters)
+        try:
+            result: Any = self._connection.exec_driver_sql(sql, execution_options={"no_parameters": True})
+            if self._loop is not None:
+                result = asyncio.run_coroutine_threadsafe(result, self._loop).result()
+        except SQLAlchemyError as error:
             raise database_error(getattr(error, "orig", None) or error, HOW_TO_CREATE) from error
+        return result.all() if result.returns_rows else []
 
     def close(self) -> None:
-        """See `Database.close`."""
-        if self._is_own:
-            self._engine.dispose()
+        """The test's connection stays open."""
 
 
-def _create_engine(given: str | URL) -> Engine:
+def _create_engine(given: str | URL, *, read_only: bool) -> Engine:
     """Connect with a blocking driver, whichever one the application's URL names."""
     try:
         url = make_url(given.strip() if isinstance(given, str) else given)
@@ -53,12 +103,14 @@ def _create_engine(given: str | URL) -> Engine:
         raise ValueError("the database URL is not valid: write postgresql://USER@HOST/NAME or sqlite:///FILE") from None
     backend = url.get_backend_name()
     if check_dialect("postgresql" if backend == "postgres" else backend) == "sqlite":
-        return create_engine(url.set(drivername="sqlite"))
+        return create_engine(
+            url.set(drivername="sqlite"), poolclass=NullPool, connect_args={"check_same_thread": False}
+        )
     query = dict(url.query)
     if url.drivername.endswith("+asyncpg"):
         query = {
             "sslmode" if name == "ssl" else name: value for name, value in query.items() if name not in ASYNCPG_ONLY
         }
-    defaults = {name: str(value) for name, value in CONNECTION_TIMEOUTS.items()}
+    defaults = libpq_defaults(import_module("psycopg"), read_only=read_only)
     url = url.set(drivername="postgresql+psycopg", query={**defaults, **query})
     return create_engine(url, connect_args={"prepare_threshold": None})  # Poolers may not keep prepared statements.
