@@ -1,6 +1,7 @@
 """The relay's rules: order, parked rows, waiting destinations and lag."""
 
 import asyncio
+import json
 import time
 from datetime import UTC, datetime
 from unittest.mock import AsyncMock
@@ -251,3 +252,30 @@ async def test_outbox_discards_all_parts_of_a_workflow_but_not_the_rest_of_a_gro
     assert await store.discard(ids) == discarded
     await store.close()
     assert shop.count() == 6 - len(discarded)
+
+
+@pytest.mark.parametrize("limit", ["queues/videos", "quotas/videos"])
+async def test_outbox_full_queue_holds_back_only_the_workflows_that_use_it(shop, client, monkeypatch, limit):
+    monkeypatch.setattr(sender, "TURN_BATCHES", 2)
+    app = App()
+    echo = app.task(name="echo")(lambda value: value)
+    videos = await client.queue("videos").create()
+    await videos.send("x" * 100_000)
+    await client.request("PUT", f"/v1/{limit}", {"messages_max": 1} if "queues" in limit else {"stored_bytes": 100_000})
+
+    def commit():
+        with shop.transaction() as outbox:
+            for number, queue in enumerate(["videos", "orders"] * 3 + ["orders"] * 2):
+                outbox.enqueue(app.chain(echo.using(queue=queue).bind(number), echo))
+
+    async def started(queue):
+        return [json.loads(body)["arguments"]["value"] for body in await bodies(client, queue)]
+
+    await asyncio.to_thread(commit)
+    with pytest.raises(Full):
+        await Relay(shop.url, client.url).drain()
+    assert (await started("orders"), shop.count(), shop.errors()) == ([1, 3, 5, 6, 7], 3, [])
+    assert "videos" in shop.sql("SELECT error FROM trimaran_outbox_claim")[0]
+    await videos.delete()
+    assert await Relay(shop.url, client.url).drain() == 3
+    assert await started("videos") == [0, 2, 4]

@@ -5,6 +5,8 @@
   any relay repeats an interrupted request exactly, and the idempotency key absorbs the repetition.
 - There is no cursor, because ids are allocated before the commit, and a lower one can appear later. Each turn lists the
   oldest rows in one snapshot. A row that this misses had not committed when the listed ones were inserted.
+- A workflow that one of its queues refuses is held for the rest of the turn, with all that have the same queues. The
+  others pass it. Its batch may be replaced, because repeating an upload has no effect even without the key.
 """
 
 from __future__ import annotations
@@ -37,6 +39,8 @@ INVALID = frozenset({"invalid-request", "malformed", "group-required", "dedup-id
 INVALID_WORKFLOW = frozenset({"workflow-invalid", "workflow-exists", "workflow-not-found", "different-shards"})
 NO_CAPACITY = frozenset({"queue-full", "quota-exceeded"})
 """A smaller batch may still fit. Unlike 403 or a full store, these also prove that no earlier attempt has succeeded."""
+ONE_QUEUE = NO_CAPACITY | {"queue-not-found"}
+"""With status 403, the errors that may concern only one queue of a workflow."""
 log = logging.getLogger("trimaran")
 
 
@@ -63,13 +67,15 @@ class Sender:
         """It halves after a rejection and doubles after a success, which isolates an invalid row."""
         self._confirmed_key = ""
         """The key of the last confirmed batch. A lock can keep its rows for longer than the cluster keeps a key."""
+        self._held: dict[int, APIError] = {}
+        """The rows of the workflows that were held in this turn, with their errors."""
         self.sent = 0
 
     async def take_turn(self) -> bool:
         """Claim the destination and send some batches. Returns whether more rows are known to wait.
 
         Raises:
-            APIError, Unavailable: The destination accepts nothing at the moment.
+            APIError, Unavailable: The destination accepts nothing more at the moment.
             ClaimLost: Another relay has taken over.
             DatabaseError: The database failed, or another transaction has locked a row.
         """
@@ -80,10 +86,17 @@ class Sender:
         if (claimed := await self._store.claim(self.destination)) is None:
             return False
         claim, left_open = claimed
+        self._held.clear()
         try:
             if left_open is not None:
                 await self._settle(claim, left_open, await self._read(left_open.ids))
-            has_more = await self._send_oldest(claim)
+            while True:
+                held_count = len(self._held)
+                has_more = await self._send_oldest(claim)
+                if len(self._held) == held_count:
+                    break
+            if self._held and not has_more:
+                raise next(iter(self._held.values()))
         except (APIError, Unavailable) as error:
             await self._store.suspend(claim, str(error))
             raise
@@ -97,7 +110,7 @@ class Sender:
     async def _send_oldest(self, claim: Claim) -> bool:
         limit = TURN_BATCHES * self._rows_max
         count = 0
-        listed = await self._store.sendable(self.destination, limit)
+        listed = await self._store.sendable(self.destination, limit, list(self._held))
         batches = islice(self._batches(listed), TURN_BATCHES)
         rows = await self._read(ids := next(batches, []))
         while ids and not self._stopping.is_set():
@@ -151,7 +164,10 @@ class Sender:
             await self._send_while_claimed(claim, batch, rows)
         except (InvalidRow, APIError) as error:
             if isinstance(error, APIError) and not _rejects_batch(error, rows):
-                raise
+                if not (self._has_workflows and (error.status == 403 or error.error_type in ONE_QUEUE)):
+                    raise
+                self._held[ids[0]] = error
+                return False
             self._rows_max = max(1, len(ids) // 2)
             if len(ids) == 1:
                 await self._store.park(claim, ids[0], str(error))

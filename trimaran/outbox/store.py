@@ -132,15 +132,20 @@ class Store:
             ) SELECT name FROM found WHERE name IS NOT NULL""")
         return [name for (name,) in found]
 
-    async def sendable(self, destination: str, limit: int) -> Sequence[Sequence[int]]:
-        """Return the id and size of the oldest rows that are neither parked nor in a group with a parked row."""
+    async def sendable(self, destination: str, limit: int, held: Sequence[int] = ()) -> Sequence[Sequence[int]]:
+        """Return the id and size of the oldest rows that are neither parked nor in a group with a parked row.
+
+        It also omits the workflows that have the same queues as one of the rows `held`.
+        """
+        settings = "coalesce(queue_settings, '')"
+        is_not_held = f"AND {settings} NOT IN (SELECT {settings} FROM {ROWS} WHERE {self._sql.has_id})" if held else ""
         # PostgreSQL must walk the index of destination and id, although a backlog makes its statistics wrong. BETWEEN
         # rules out the primary key. The CASE and the hidden limit keep it from expecting few rows, and sorting all.
         # A group is looked up in the index of parked rows, because NOT IN becomes quadratic when there are many.
         return await self._run(
             f"""
             SELECT id, {self._sql.message_bytes} FROM {ROWS}
-            WHERE destination BETWEEN :destination AND :destination AND CASE WHEN error IS NULL THEN
+            WHERE destination BETWEEN :destination AND :destination AND CASE WHEN error IS NULL {is_not_held} THEN
                 message_group = '' OR message_group <> coalesce((
                     SELECT message_group FROM {ROWS} AS parked
                     WHERE destination = :destination AND error IS NOT NULL AND message_group >= {ROWS}.message_group
@@ -149,6 +154,7 @@ class Store:
             ORDER BY destination, id LIMIT (SELECT :limit)""",
             destination=destination,
             limit=limit,
+            ids=_json(held),
         )
 
     async def claim(self, destination: str) -> tuple[Claim, Batch | None] | None:
