@@ -4,9 +4,10 @@ import asyncio
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from sqlalchemy import create_engine, make_url
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
+from sqlalchemy import create_engine, event, make_url
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from tests.outbox.shop import bodies, only_postgres, only_sqlite, stored
 from trimaran.api.gateway.message_format import ATTRIBUTES_MAX
@@ -28,6 +29,15 @@ def double(number: int) -> int:
 @app.task
 def total(numbers: list[int]) -> int:
     return sum(numbers)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Boat(Base):
+    __tablename__ = "boats"
+    id: Mapped[int] = mapped_column(primary_key=True)
 
 
 async def test_outbox_sends_only_what_commits(shop, client):
@@ -203,4 +213,35 @@ async def test_outbox_relay_leaves_the_applications_engine_transactional(shop, c
     with engine.connect() as connection:
         Outbox(connection).send("orders", "rolled back")
     engine.dispose()
+    assert shop.count() == 0
+
+
+@only_sqlite
+async def test_outbox_flushes_the_session_before_its_insert(shop):
+    Base.metadata.create_all(shop.engine)
+    session = scoped_session(sessionmaker(shop.engine))
+    event.listen(session, "before_flush", lambda *_: Outbox(session).send("orders", "in a flush event"))
+    session.add(Boat())
+    with session.no_autoflush:
+        Outbox(session).send("orders", "first")
+    Outbox(session).send("orders", "last")
+    session.commit()
+    session.remove()
+    sent = shop.sql("SELECT message ->> 'body' FROM trimaran_outbox ORDER BY id")
+    assert sent == ["first", "in a flush event", "last"]
+    engine = create_async_engine(make_url(shop.url).set(drivername="sqlite+aiosqlite"))
+    session = async_scoped_session(async_sessionmaker(engine), lambda: 0)
+    session.add(boat := Boat())
+    await AsyncOutbox(session).send("orders", "asynchronous")
+    flushed_id = boat.id
+    await session.remove()
+    await engine.dispose()
+    assert flushed_id == 2
+
+
+def test_outbox_inserts_all_parts_of_a_workflow_or_none_in_autocommit_mode(shop, monkeypatch):
+    monkeypatch.setattr("trimaran.tasks.workflows.plan.PART_NODES_MAX", 2)
+    shop.sql("CREATE UNIQUE INDEX one_part ON trimaran_outbox (message_group)")
+    with shop.engine.connect() as connection, pytest.raises(IntegrityError):
+        Outbox(connection.execution_options(isolation_level="AUTOCOMMIT")).enqueue(app.group([double.bind(1)] * 3))
     assert shop.count() == 0

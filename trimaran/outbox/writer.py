@@ -64,7 +64,8 @@ class Writer(_Encoder, ABC):
     """The methods of a blocking `Outbox`."""
 
     @abstractmethod
-    def _insert(self, row: Row) -> None: ...
+    def _insert(self, *rows: Row) -> None:
+        """Insert all rows or none, even in autocommit mode."""
 
     def send(self, queue: str, body: Any, **options: Unpack[Options]) -> str:
         """Insert a message for a queue, and return its `outbox-id`.
@@ -93,8 +94,7 @@ class Writer(_Encoder, ABC):
     def enqueue(self, work: BoundTask[Any] | Workflow) -> OutboxJob[Any, Any]:
         """Insert a call from `Task.bind`, a chain or a group. The errors are those of `send`."""
         rows, ref = in_background(self._job_rows(work))
-        for row in rows:
-            self._insert(row)
+        self._insert(*rows)
         return OutboxJob(ref)
 
 
@@ -102,7 +102,8 @@ class AsyncWriter(_Encoder, ABC):
     """The methods of an `AsyncOutbox`."""
 
     @abstractmethod
-    async def _insert(self, row: Row) -> None: ...
+    async def _insert(self, *rows: Row) -> None:
+        """See `Writer._insert`."""
 
     async def send(self, queue: str, body: Any, **options: Unpack[Options]) -> str:
         """Insert a message for a queue. See `Outbox.send`."""
@@ -121,6 +122,5 @@ class AsyncWriter(_Encoder, ABC):
     async def enqueue(self, work: BoundTask[Any] | Workflow) -> AsyncOutboxJob[Any, Any]:
         """Insert a call from `Task.bind`, a chain or a group. See `Outbox.enqueue`."""
         rows, ref = await self._job_rows(work)
-        for row in rows:
-            await self._insert(row)
+        await self._insert(*rows)
         return AsyncOutboxJob(ref)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 from django.apps import apps as registry
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections, transaction
 
+from trimaran.outbox.database import check_dialect
 from trimaran.outbox.rows import Row
 from trimaran.outbox.writer import Writer
 
@@ -25,8 +28,12 @@ class Outbox(Writer):
         super().__init__(dedup=dedup)
         self._using = using
 
-    def _insert(self, row: Row) -> None:
-        stored_rows(self._using).create(**row._asdict())
+    def _insert(self, *rows: Row) -> None:
+        stored = stored_rows(self._using)
+        check_dialect(connections[self._using].vendor)  # No relay could send or report the rows.
+        with transaction.atomic(self._using, savepoint=False) if len(rows) > 1 else nullcontext():
+            for row in rows:
+                stored.create(**row._asdict())
 
 
 def stored_rows(using: str) -> Any:

@@ -34,8 +34,8 @@ class Outbox(Writer):
         super().__init__(dedup=dedup)
         self._session = session
 
-    def _insert(self, row: Row) -> None:
-        self._session.execute(_INSERT, row._asdict(), execution_options=_DEFAULT_SCHEMA)
+    def _insert(self, *rows: Row) -> None:
+        _insert(self._session() if isinstance(self._session, scoped_session) else self._session, rows)
 
 
 class AsyncOutbox(AsyncWriter):
@@ -50,5 +50,17 @@ class AsyncOutbox(AsyncWriter):
         super().__init__(dedup=dedup)
         self._session = session
 
-    async def _insert(self, row: Row) -> None:
-        await self._session.execute(_INSERT, row._asdict(), execution_options=_DEFAULT_SCHEMA)
+    async def _insert(self, *rows: Row) -> None:
+        session = self._session() if isinstance(self._session, async_scoped_session) else self._session
+        await session.run_sync(_insert, rows)
+
+
+def _insert(session: Session | Connection, rows: tuple[Row, ...]) -> None:
+    if isinstance(session, Session):
+        # Pending changes must lock their rows before the insert takes an id. SQLAlchemy 2.0 flushes only for ORM
+        # statements. Unlike `flush`, this method respects `no_autoflush`, and may be called in a flush event.
+        session._autoflush()
+    if len(rows) == 1:
+        session.execute(_INSERT, rows[0]._asdict(), execution_options=_DEFAULT_SCHEMA)
+    else:
+        session.execute(_INSERT.values([row._asdict() for row in rows]), execution_options=_DEFAULT_SCHEMA)
