@@ -11,7 +11,9 @@ from sqlalchemy import MetaData, inspect, make_url
 
 from tests.client.pages import read_page
 from tests.client.test_django import run_python
-from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, started
+from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, only_sqlite, started, until
+from tests.outbox.test_commands import get
+from tests.processes.nodes import free_ports
 from trimaran.outbox.sqlalchemy import outbox_table
 
 SETTINGS, USE = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[:2]
@@ -33,7 +35,7 @@ def project(database_url, url="http://127.0.0.1:1"):
 
 
 def test_outbox_django_test_cases_pass(database_url):
-    assert "Ran 6 tests" in run_python(project(database_url), "-m", "django", "test", "shop.cases").stderr
+    assert "Ran 9 tests" in run_python(project(database_url), "-m", "django", "test", "shop.cases").stderr
 
 
 @only_postgres
@@ -61,3 +63,39 @@ async def test_outbox_django_commit_without_a_cluster_is_relayed_later(database_
         assert await asyncio.to_thread(process.wait, 60) == 0
     assert await bodies(client) == ['{"id":7}', "after a lost connection"]
     shop.engine.dispose()
+
+
+@pytest.fixture
+def billing(shop, client, tmp_path):
+    """The environment of a project with an old row in a second database, and further databases without an outbox."""
+    second = Shop(f"sqlite:///{tmp_path}/billing.db")
+    second.send(["invoice"])
+    second.sql("UPDATE trimaran_outbox SET created_at = '2001-01-01 00:00:00'")
+    second.engine.dispose()
+    sqlite = {"ENGINE": "django.db.backends.sqlite3"}
+    more = {"dummy": {}, "gone": sqlite | {"NAME": f"{tmp_path}/no/db"}, "billing": sqlite | {"NAME": second.url[10:]}}
+    return project(shop.url, client.url) | {"SHOP_SETTINGS": f"{SETTINGS}DATABASES |= {more}"}
+
+
+@only_sqlite
+def test_outbox_django_status_names_the_other_databases_with_rows(billing):
+    status = (*TRIMARAN[1:], "outbox", "status", "--django")
+    gone, found = json.loads(run_python(billing, *status, "--json").stdout)["other_databases"]
+    assert (gone["alias"], "unable to open" in gone["error"]) == ("gone", True)
+    assert found == {"alias": "billing", "rows": 1, "error": None}
+    assert re.search(r"(?s)billing +1.*--using ALIAS", run_python(billing, *status).stdout)
+
+
+@only_sqlite
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "command", ["work trimaran.django:default", pytest.param("outbox relay --django", marks=pytest.mark.extended)]
+)
+async def test_outbox_django_reports_the_lag_of_a_database_without_a_relay(billing, client, tmp_path, command):
+    (port,), path = free_ports(1), tmp_path / "log"
+    arguments = (*TRIMARAN, *command.split(), "--http", f"127.0.0.1:{port}")
+    with path.open("w") as log, started(*arguments, env=billing, stderr=log) as process:
+        await until(lambda: re.search(r"outbox_lag_seconds \d{9}", get(port, "/metrics")), "the lag is reported")
+        process.terminate()
+        assert await asyncio.to_thread(process.wait, 60) == 0
+    assert (re.findall(r"database '(\w+)' has lag", path.read_text()), await bodies(client)) == (["billing"], [])

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any
 
@@ -20,11 +20,12 @@ from django.utils.module_loading import module_has_submodule
 
 from trimaran.adapters.django_api import InvalidTask, signals
 from trimaran.adapters.django_attempt import keep_records, like_a_request
-from trimaran.adapters.django_outbox import outbox_database
+from trimaran.adapters.django_outbox import other_databases, outbox_database
 from trimaran.adapters.django_priorities import Priorities
 from trimaran.adapters.django_results import Record, load_task, to_note
 from trimaran.client.aliases import DJANGO_OPTIONS, translate
 from trimaran.client.names import sanitize_name
+from trimaran.outbox.database import Database
 from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.signature import CallBody, Signature
@@ -93,6 +94,11 @@ class DjangoApp(App):
         for task in list(_DEFINITIONS.values()):
             if task.backend == backend.alias and (not backend.queues or task.queue_name in backend.queues):
                 self.register(task)
+
+    @property
+    def watched_databases(self) -> Mapping[str, Database]:
+        """The databases whose waiting rows a worker reports, because it does not relay them."""
+        return other_databases()
 
     def register(self, task: Any) -> Task[Any, Any, Any]:
         """Make a Django task and its queue known to the worker. Raises `InvalidTask` if its options are invalid."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import Any
 
 import django
+from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
@@ -31,14 +33,29 @@ def outbox_database(options: dict[str, Any], *, read_only: bool = False) -> Djan
         raise ImproperlyConfigured(str(error)) from None
 
 
+def other_databases(own: str | None = None) -> dict[str, DjangoDatabase]:
+    """Return the databases to which `Outbox` can write, except `own` and those that a backend's workers relay."""
+    if not apps.is_installed("trimaran.outbox.django"):
+        return {}
+    relayed = [own, *(each.get("OPTIONS", {}).get("OUTBOX") for each in getattr(settings, "TASKS", {}).values())]
+    databases = {}
+    for alias in settings.DATABASES:
+        if alias not in relayed:
+            with suppress(ValueError, ImproperlyConfigured):  # `Outbox` refuses such a database too.
+                databases[alias] = DjangoDatabase(alias, read_only=True)
+    return databases
+
+
 def waiting_message(alias: str, queue: str, uuid: str) -> dict[str, Any] | None:
     """Return a message that is still in the outbox, with the fields that the cluster would list."""
     row = stored_rows(alias).filter(uuid=uuid, destination=f"queues/{queue}")[:1]
     return json.loads(row[0].message) | {"attempts": 0, "timestamp": row[0].created_at.isoformat()} if row else None
 
 
-def load_project(alias: str | None, *, read_only: bool) -> tuple[DjangoDatabase, dict[str, Any]]:
-    """Set up Django for a command. Returns the database, and the options of its backend. Raises `ValueError`."""
+def load_project(
+    alias: str | None, *, read_only: bool
+) -> tuple[DjangoDatabase, dict[str, Any], dict[str, DjangoDatabase]]:
+    """Set up Django for a command. Returns the database, its backend's options, and the others. Raises `ValueError`."""
     try:
         django.setup()
         backends = getattr(settings, "TASKS", {}).values()
@@ -50,6 +67,6 @@ def load_project(alias: str | None, *, read_only: bool) -> tuple[DjangoDatabase,
         # A database that only `Outbox` writes to is relayed to the cluster of the project's tasks.
         others = (each.get("OPTIONS", {}) for each in backends if each.get("BACKEND", "").startswith("trimaran."))
         options: dict[str, Any] = by_alias.get(alias) or next(others, {})
-        return outbox_database(options | {"OUTBOX": alias}, read_only=read_only), options
+        return outbox_database(options | {"OUTBOX": alias}, read_only=read_only), options, other_databases(alias)
     except ImproperlyConfigured as error:
         raise ValueError(str(error)) from error

@@ -7,9 +7,9 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 
 from cyclopts import App, Parameter, validators
 
@@ -18,9 +18,10 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
 from trimaran.outbox import metrics
-from trimaran.outbox.database import Database
+from trimaran.outbox.database import Database, DatabaseError, NoOutbox
 from trimaran.outbox.relay import Relay, open_database
 from trimaran.outbox.store import Backlog, ParkedRow, Store
+from trimaran.outbox.watcher import Watcher
 from trimaran.tasks.runtime import logs, monitoring
 
 T = TypeVar("T")
@@ -34,6 +35,15 @@ Using = Annotated[
 ]
 RowId = Annotated[int, Parameter(validator=validators.Number(gte=1, lt=2**63), help="The ids of parked rows.")]
 All = Annotated[bool, Parameter(name="--all", help="All parked rows.")]
+
+
+class _Opened(NamedTuple):
+    """A database. With Django, also the `OPTIONS` of its task backend, and the databases that no worker relays."""
+
+    database: Database
+    options: Mapping[str, Any] = {}
+    others: Mapping[str, Database] = {}
+
 
 outbox = App(
     name="outbox",
@@ -67,7 +77,7 @@ def relay(
     address = None if http is None else read_address(http)
     export_credentials()
     logs.install_default_handler()
-    opened, options = _open(database, django, using)
+    opened, options, others = _open(database, django, using)
     logs.set_levels(None)
     try:
         running = Relay(opened, url or options.get("URL"), key=options.get("KEY"), ca=options.get("CA"))
@@ -75,30 +85,33 @@ def relay(
         raise UsageError(str(error)) from error
     gc.freeze()  # Each batch creates thousands of objects, and the collections would rescan all imported modules.
     try:
-        asyncio.run(_run_relay(running, address))
+        asyncio.run(_run_relay(running, Watcher(others), address))
     except TrimaranError as error:
         raise CommandError(str(error)) from error
     return Exit.DONE
 
 
-async def _run_relay(running: Relay, address: tuple[str, int] | None) -> None:
+async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] | None) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(running.stop))
 
     def report() -> monitoring.Report:
         unready = "the relay cannot read the outbox" if running.lag is None else ""
-        return monitoring.Report(unhealthy="", unready=unready, metrics=metrics.render(running.lag))
+        return monitoring.Report(unhealthy="", unready=unready, metrics=metrics.render(watcher.highest(running.lag)))
 
     async with AsyncExitStack() as stack:
         if address is not None:
             await stack.enter_async_context(monitoring.serve(address, report))
+        await stack.enter_async_context(watcher.running())
         await running.run()
 
 
 @outbox.command
 def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None, json: Json = False) -> int:
     """Show each destination's backlog and lag, and the oldest 100 parked rows.
+
+    With --django, it also names the project's other databases that have rows and that no worker relays.
 
     ```
     trimaran outbox status --database postgresql://shop@db/shop
@@ -108,11 +121,16 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
     async def read(store: Store) -> tuple[list[Backlog], list[ParkedRow]]:
         return await store.backlogs(), await store.parked(PARKED_SHOWN_MAX)
 
-    backlogs, parked = _with_store(_open(database, django, using, read_only=True)[0], read)
+    opened = _open(database, django, using, read_only=True)
+    backlogs, parked = _with_store(opened.database, read)
+    counted = [{"alias": alias} | _with_store(each, _count_rows) for alias, each in opened.others.items()]
+    others = [each for each in counted if each["rows"] != 0]
     if json:
-        print_json({"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]})
-    elif not backlogs:
-        print_line("The outbox is empty.")
+        own = {"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]}
+        print_json(own | {"other_databases": others} if django else own)
+        return Exit.DONE
+    if not backlogs:
+        print_line("This database's outbox is empty." if others else "The outbox is empty.")
     else:
         rows = [(each.destination, each.waiting, each.parked, f"{each.lag_s:,.0f} s", each.error) for each in backlogs]
         print_table(("destination", "waiting", "parked", "lag", "error"), rows, numbers=("waiting", "parked", "lag"))
@@ -120,7 +138,19 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
             details = [(str(row.id), row.destination, row.group, row.error) for row in parked]
             print_table(("parked row", "destination", "group", "error"), details)
             print_line("Remove the cause and run `trimaran outbox retry ID`, or run `trimaran outbox discard ID`.")
+    if others:
+        print_table(("other database", "rows", "error"), [tuple(each.values()) for each in others], numbers=("rows",))
+        print_line("No worker relays these databases. Each needs `trimaran outbox relay --django --using ALIAS`.")
     return Exit.DONE
+
+
+async def _count_rows(store: Store) -> dict[str, Any]:
+    try:
+        return {"rows": sum(each.waiting + each.parked for each in await store.backlogs()), "error": None}
+    except NoOutbox:
+        return {"rows": 0, "error": None}
+    except DatabaseError as error:
+        return {"rows": None, "error": str(error)}
 
 
 @outbox.command
@@ -139,7 +169,8 @@ def retry(
     ```
     """
     chosen = _chosen(ids, all_)
-    return _report("retried", ids, _with_store(_open(database, django, using)[0], lambda s: s.retry(chosen)), json)
+    opened = _open(database, django, using).database
+    return _report("retried", ids, _with_store(opened, lambda store: store.retry(chosen)), json)
 
 
 @outbox.command
@@ -159,7 +190,7 @@ def discard(
     ```
     """
     chosen = _chosen(ids, all_)
-    (opened, _) = _open(database, django, using)
+    opened = _open(database, django, using).database
     confirm("The messages of these rows will never be sent.", yes=yes)
     return _report("discarded", ids, _with_store(opened, lambda store: store.discard(chosen)), json)
 
@@ -191,10 +222,7 @@ def _with_store(database: Database, work: Callable[[Store], Awaitable[T]]) -> T:
         raise CommandError(str(error)) from error
 
 
-def _open(
-    url: str | None, is_django: bool, alias: str | None, *, read_only: bool = False
-) -> tuple[Database, dict[str, Any]]:
-    """Return the database, and the `OPTIONS` of its Django task backend."""
+def _open(url: str | None, is_django: bool, alias: str | None, *, read_only: bool = False) -> _Opened:
     if is_django:
         if url and url != os.environ.get("TRIMARAN_OUTBOX"):
             raise UsageError("give either --django or --database, not both")
@@ -202,19 +230,19 @@ def _open(
     if alias is not None or not url:
         raise UsageError("name the database with --database URL, or with --django and optionally --using ALIAS")
     try:
-        return open_database(url, read_only=read_only), {}
+        return _Opened(open_database(url, read_only=read_only))
     except ValueError as error:
         raise UsageError(str(error)) from error
 
 
-def _open_django(alias: str | None, *, read_only: bool) -> tuple[Database, dict[str, Any]]:
+def _open_django(alias: str | None, *, read_only: bool) -> _Opened:
     if not os.environ.get("DJANGO_SETTINGS_MODULE"):
         raise UsageError("--django needs the project's settings: set DJANGO_SETTINGS_MODULE")
     sys.path.insert(0, os.getcwd())
     try:
         from trimaran.adapters.django_outbox import load_project
 
-        return load_project(alias, read_only=read_only)
+        return _Opened(*load_project(alias, read_only=read_only))
     except ImportError as error:
         raise UsageError(f"cannot load the Django project: {error}. Run this in its directory") from error
     except ValueError as error:

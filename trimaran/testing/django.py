@@ -9,7 +9,7 @@ from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import RLock
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -25,6 +25,8 @@ from trimaran.outbox.relay import Relay
 from trimaran.testing.cluster import IDLE_TIMEOUT_S, InMemoryCluster, TestClient
 
 __all__ = ["InMemoryTasks", "TasksTestMixin"]
+
+T = TypeVar("T")
 
 
 class InMemoryTasks:
@@ -74,12 +76,7 @@ class InMemoryTasks:
         Raises:
             TimeoutError: Tasks are still waiting or running after `timeout`.
         """
-        with ThreadPoolExecutor(1) as thread:
-            waiting = thread.submit(self._run_all, delayed=delayed, timeout=timeout)
-            waiting.add_done_callback(lambda _: self._work.put(None))
-            for work in iter(self._work.get, None):
-                work()
-            waiting.result()
+        self._wait_for(partial(self._run_all, delayed=delayed, timeout=timeout))
 
     def enqueued(self, task: Any = None) -> list[Any]:
         """Return the current `TaskResult` of every task that was enqueued, oldest first.
@@ -95,6 +92,23 @@ class InMemoryTasks:
                     result.refresh()
                     results.append(result)
         return results
+
+    def client(self, backend: str = "default") -> TestClient:
+        """Return a client for the cluster of the task backend with this alias."""
+        found = tasks.task_backends[backend]
+        if not isinstance(found, TrimaranBackend):
+            raise ValueError(f"the task backend {backend} is not a TrimaranBackend: name one that is")
+        return self._clients[found.app]
+
+    def relay(self, using: str = "default", *, backend: str = "default") -> int:
+        """Send all rows of a database's outbox, and return their number. The errors are those of `Relay.drain`.
+
+        Args:
+            using: The alias of the database.
+            backend: The alias of the task backend whose cluster gets the rows.
+        """
+        relay = Relay(_TestDatabase(DjangoDatabase(using), self._in_test_thread), self.client(backend).url)
+        return self._wait_for(lambda: in_background(relay.drain()))
 
     def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock, so that deferred tasks, retries and schedules become due."""
@@ -127,6 +141,15 @@ class InMemoryTasks:
                     queues = {each.id.rpartition(":")[0] for each in self._enqueued if each.backend == app.alias}
                     in_background(Relay(database, client.url).drain(queues))
                 client.run_until_idle(**options)
+
+    def _wait_for(self, function: Callable[[], T]) -> T:
+        """Call a function in another thread, and meanwhile serve `_in_test_thread`."""
+        with ThreadPoolExecutor(1) as thread:
+            waiting = thread.submit(function)
+            waiting.add_done_callback(lambda _: self._work.put(None))
+            for work in iter(self._work.get, None):
+                work()
+            return waiting.result()
 
     def _in_test_thread(self, function: Callable[[], Any]) -> Any:
         """Have the test's thread call a function, and wait for it. Called in the worker's threads."""

@@ -35,6 +35,7 @@ from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavaila
 from trimaran.client.messages import AsyncMessage
 from trimaran.outbox import metrics as outbox_metrics
 from trimaran.outbox.relay import Relay
+from trimaran.outbox.watcher import Watcher
 from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
@@ -151,6 +152,7 @@ class SupervisedWorker(Worker):
         self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
         self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait)
         self._relay = relay
+        self._watcher = Watcher(getattr(app, "watched_databases", {}) if options.relays_outbox else {})
         self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
         self._tasks_max = options.tasks_max or math.inf
         self._killable = {
@@ -162,14 +164,15 @@ class SupervisedWorker(Worker):
 
     async def run(self) -> None:
         """Run tasks, and the relay until they have finished. See `Worker.run`."""
-        if self._relay is None:
-            return await super().run()
-        relaying = asyncio.create_task(self._relay.run())
-        try:
-            await super().run()
-        finally:
-            self._relay.stop()
-            await relaying
+        async with self._watcher.running():
+            if self._relay is None:
+                return await super().run()
+            relaying = asyncio.create_task(self._relay.run())
+            try:
+                await super().run()
+            finally:
+                self._relay.stop()
+                await relaying
 
     def retire(self, reason: str) -> None:
         """Take no more tasks, and exit when the running ones have finished. The supervisor starts a replacement."""
@@ -198,7 +201,7 @@ class SupervisedWorker(Worker):
         if stats is not None:
             self._runner.stats = Stats()
             if self._relay is not None:
-                self._parent.send("outbox", outbox_metrics.render(self._relay.lag))
+                self._parent.send("outbox", outbox_metrics.render(self._watcher.highest(self._relay.lag)))
 
     async def _start_fetching(self, client: AsyncClient) -> None:
         client.leases.is_shared = True

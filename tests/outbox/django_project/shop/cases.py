@@ -1,13 +1,16 @@
+from unittest.mock import patch
+
 import pytest
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
-from django.db import transaction
-from django.test import TestCase, override_settings
+from django.db import connections, transaction
+from django.test import TestCase, TransactionTestCase, override_settings
 
 from shop.tasks import fail, greet, pass_on
 from trimaran.adapters.django_api import exceptions
-from trimaran.outbox.django import stored_rows
+from trimaran.outbox.django import Outbox, stored_rows
+from trimaran.tasks import App
 from trimaran.testing.django import TasksTestMixin
 
 
@@ -60,5 +63,29 @@ class OutboxTests(TasksTestMixin, TestCase):
             with override_settings(**changed), pytest.raises(ImproperlyConfigured, match=cause):
                 greet.enqueue("Ann")
 
+    def test_plain_messages_are_relayed_on_request(self):
+        orders = self.tasks.client().queue("orders").create()
+        for alias in ("archive", "default"):
+            Outbox(alias).send("orders", alias)
+        assert (self.tasks.relay(), self.tasks.relay("archive")) == (1, 1)
+        assert [each["body"] for each in orders.peek()] == ["default", "archive"]
+
+    def test_database_that_no_relay_supports_is_refused(self):
+        with patch.object(connections["archive"], "vendor", "mysql"), pytest.raises(ValueError, match="mysql"):
+            Outbox("archive").send("orders", "sloop")
+
     def test_migration_matches_the_models(self):
         call_command("makemigrations", "trimaran_outbox", check=True, dry_run=True)
+
+
+class AutocommitTests(TransactionTestCase):
+    def test_workflow_is_inserted_whole_or_not_at_all(self):
+        app = App()
+        step = app.task(name="step")(lambda: None)
+        with (
+            patch("trimaran.tasks.workflows.plan.PART_NODES_MAX", 1),
+            patch("django.db.models.signals.pre_save.send", side_effect=[None, OSError]),
+            pytest.raises(OSError),  # noqa: PT011
+        ):
+            Outbox().enqueue(app.chain(step, step))
+        assert stored_rows("default").count() == 0
