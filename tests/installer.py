@@ -22,11 +22,12 @@ from tempfile import TemporaryDirectory
 
 from tests import programs
 from tests.clients import npm, suites
+from tests.outbox import oldest
 from tests.terraform import tools as terraform
 
 LOCK = Path(__file__).parents[1] / "requirements.lock"
 COMMAND_TIMEOUT_S = 900
-EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", *suites.FILES)
+EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", "sqlalchemy", *suites.FILES)
 """The names of all that `make test` and `make test-extended` need."""
 COMPILED_PACKAGE = re.compile(r"^Inst (\S+) .*\[(?!all\])\w+\]\)", re.MULTILINE)
 """Matches a package in apt's plan, unless it is for all processors. Those hold service scripts and web pages."""
@@ -125,6 +126,14 @@ def download_suite(package: str) -> None:
                 target.write_bytes(source.extractfile(f"{package}-{version(package)}/{file}").read())
 
 
+def install_oldest_sqlalchemy() -> None:
+    with TemporaryDirectory() as scratch:
+        wanted = Path(scratch, "wanted.txt")
+        wanted.write_text(f"sqlalchemy=={oldest.VERSION} --hash=sha256:{oldest.SHA256}")
+        options = ("--no-deps", "--only-binary", ":all:", "--platform", "any", "--require-hashes")
+        run(sys.executable, "-m", "pip", "install", *options, "--requirement", wanted, "--target", oldest.PLACE)
+
+
 def requires(program: str) -> str:
     """Return the obstacle for a step that runs `program`."""
     return "" if shutil.which(program) else f"this needs {program}"
@@ -159,6 +168,9 @@ def plan(names: Collection[str]) -> list[Step]:
         if package in names and not all(suites.place(package, file).exists() for file in files):
             description = f"the tests of {package}: from PyPI, into {os.path.relpath(suites.HOME)}"
             steps.append(Step(description, partial(download_suite, package), ""))
+    if "sqlalchemy" in names and not oldest.PLACE.exists():
+        description = f"SQLAlchemy {oldest.VERSION}: from PyPI, into {os.path.relpath(oldest.PLACE)}"
+        steps.append(Step(description, install_oldest_sqlalchemy, ""))
     if "terraform" in names and terraform.find_tools() is None:
         description = f"{', '.join(terraform.PACKAGES)}: from conda-forge, into {os.path.relpath(terraform.PREFIX)}"
         action = partial(install_from_conda, terraform.PREFIX, *terraform.PACKAGES)
