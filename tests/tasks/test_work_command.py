@@ -38,8 +38,9 @@ class Work:
     def start(self, *options, target="tests.tasks.unruly:app", cwd=ROOT, **variables):
         environment = os.environ | {"WORK_DIRECTORY": str(self.directory), "TRIMARAN_URL": self.client.url} | variables
         with (self.directory / "log").open("a") as log:
+            streams = {"stdout": log, "stderr": log}
             argv = [*python("trimaran.cli.main"), "work", target, *options]
-            self.processes.append(subprocess.Popen(argv, env=environment, cwd=cwd, stderr=log, process_group=0))
+            self.processes.append(subprocess.Popen(argv, env=environment, cwd=cwd, process_group=0, **streams))
         return self.processes[-1]
 
     @property
@@ -505,3 +506,12 @@ async def test_required_start_hook_that_fails_costs_no_attempt_in_any_process(wo
 def test_work_rejects_invalid_options(option, value, text, capsys):
     assert run(["work", "shop:app", option, value]) == 2
     assert text in capsys.readouterr().err
+
+
+async def test_printed_lines_appear_at_once_and_survive_a_timeout(work):
+    work.start(PYTHONUNBUFFERED="")
+    await result(await unruly.prints.aenqueue())
+    assert "printed by a task\n" in work.log
+    with pytest.raises(TaskFailed, match="timeout"):
+        await result(await unruly.prints_and_hangs.aenqueue())
+    assert "printed before the timeout\n" in work.log

@@ -156,6 +156,17 @@ def holds_the_gil(name: str, seconds: int) -> None:
     path(f"{name}.ended").touch()
 
 
+@app.task
+def prints() -> None:
+    print("printed by a task")  # noqa: T201
+
+
+@app.task(timeout=1)
+def prints_and_hangs() -> None:
+    print("printed before the timeout")  # noqa: T201
+    wait_for("never")
+
+
 @app.task(timeout=0.3)
 def hangs(how: str) -> None:
     begin("hangs")

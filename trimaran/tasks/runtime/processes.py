@@ -7,6 +7,7 @@ Windows cannot watch a pipe.
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
 import multiprocessing
 import os
@@ -161,6 +162,8 @@ def ignore_signals() -> None:
 
 def _run_child(connection: Any, main: Callable[..., None], arguments: tuple[Any, ...]) -> None:
     ignore_signals()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # A process that is killed at a timeout cannot flush.
     multiprocessing.set_start_method(None, force=True)  # Tasks get the platform's default, as in any other program.
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
