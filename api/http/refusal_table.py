@@ -66,7 +66,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Check the id and the queue. A finished workflow is kept for the queue's history_ms, or else for a day.",
     ),
     refusals.WORKFLOW_EXISTS: (409, "Another workflow has this id", "Give each workflow a random id."),
-    refusals.WORKFLOW_INVALID: (400, "The workflow cannot be accepted", "Correct or split it, or raise the limit."),
+    refusals.WORKFLOW_INVALID: (400, "The workflow cannot be accepted", "Correct or split it."),
     refusals.WORKFLOW_CANCELLED: (409, "The step's workflow was cancelled", "Ack it without running it."),
     refusals.WORKFLOW_HAS_NO_RESULT: (409, "The workflow has not succeeded", "GET the workflow for its status."),
     refusals.PUSH_TARGET_NOT_FOUND: (404, "The queue has no push target", "Set one with PUT /v1/queues/{queue}/push."),

@@ -52,9 +52,10 @@ _OTHERS = "Other routes"
 _ROLES = {
     "POST /v1/transactions": "`producer` to send and `consumer` to ack, nack or extend; or `manager` or `admin`",
     "POST /v1/topics/{topic}/messages": "`producer`, `manager`, `admin`. A dry run also accepts the other roles",
+    "GET /v1/queues/{queue}/workflows/{workflow}/result": "`viewer`, `producer`, `consumer`, `manager`, `admin`",
     "POST /": "depends on the action; see [SQS](../use/sqs.md) and [SNS](../use/sns.md)",
 }
-"""Routes whose required role depends on the request's body."""
+"""Routes whose required role depends on the request's body, or that accept either of two rights."""
 _WIDTH = 100
 
 

@@ -88,3 +88,33 @@ async def test_workflow_needs_rights_on_all_its_queues(role, pattern, allowed):
         ]:
             found += [name] * ((await ask(node, *request, **key)).status != 403)
         assert found == allowed.split()
+
+
+@pytest.mark.parametrize("part", [{"first": 2, "nodes": [STEP]}, {"nodes": [{"chain": 2}], "timeout_ms": 1}])
+async def test_workflow_upload_is_finished_or_abandoned_only_with_rights_on_all_its_queues(part):
+    async with keyed_gateway() as node:
+        for name in ("jobs", "images"):
+            await ask(node, "PUT", f"/v1/queues/{name}", {})
+        await ask(node, "POST", PATH, {"nodes": [{"chain": 2}, STEP | {"queue": "images"}]})
+        make_key(node, "A" * 20, "s" * 40, "admin")
+        make_key(node, "B" * 20, "s" * 40, "producer", "jobs")
+        make_key(node, "C" * 20, "s" * 40, "producer", "*s")
+        narrow, wide = ({"Authorization": basic(letter * 20, "s" * 40)} for letter in "BC")
+        assert (await ask(node, "POST", PATH, part, **narrow)).status == 403
+        assert (await ask(node, "GET", PATH, **wide))["status"] == "uploading"
+        assert (await ask(node, "POST", PATH, part, **wide)).status == 200
+        assert (await ask(node, "POST", PATH + "2", {"nodes": [STEP]}, **narrow)).status == 200
+
+
+@pytest.mark.parametrize(
+    ("parts", "remedy"),
+    [
+        ([{"nodes": [{"chain": 501 - depth} for depth in range(501)] + [STEP]}], "at most 500 chains"),
+        ([{"nodes": [{"group": 100}] + [STEP | {"queue": f"q{n}"} for n in range(100)]}], "at most 100 queues"),
+        ([{"nodes": [STEP, STEP]}], "Correct the numbers"),
+        ([{"nodes": [STEP]}, {"first": 1, "nodes": [STEP]}], "No node can follow"),
+    ],
+)
+async def test_workflow_above_a_fixed_limit_gets_a_remedy_that_can_be_followed(node, parts, remedy):
+    responses = [await ask(node, "POST", PATH, part) for part in parts]
+    assert remedy in responses[-1]["remedy"]

@@ -122,10 +122,15 @@ async def find_authorized(request: web.Request, right: Right, wait_ms: int = 0) 
     """Return the workflow in the path. Raises `Problem` unless the client has `right` on all its queues."""
     query = GetWorkflow(queue_name(request), workflow_id(request), wait_ms)
     found: WorkflowInfo = (await request.config_dict[DRAIN].poll(query, partial(submit, request))).outcome
-    submitter = submitter_of(request)
-    for name in found.workflow.queues:
-        submitter.require(Need(right, name))
+    require_on_queues(request, right, found.workflow)
     return found
+
+
+def require_on_queues(request: web.Request, right: Right, workflow: Workflow) -> None:
+    """Raise `Problem` unless the client has `right` on all queues of a workflow."""
+    submitter = submitter_of(request)
+    for name in workflow.queues:
+        submitter.require(Need(right, name))
 
 
 def failed_step(step: Node, grant: Grant) -> FailedStepOut:

@@ -9,25 +9,45 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.gateway.message_options import check_text, read_runs
-from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit
+from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit, submitter_of
 from trimaran.api.gateway.tracing import attach_trace, trace_of
 from trimaran.api.http.fields import Count, QueueName, describe, text
+from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, queue_name, read_either, respond, too_large
-from trimaran.api.native.workflows.state import PATH, workflow_id
+from trimaran.api.native.workflows.state import PATH, require_on_queues, workflow_id
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
-from trimaran.storage.limits import HOLD_MS_MAX, OPERATION_BYTES_MAX, WORKFLOW_NAME_BYTES_MAX, WORKFLOW_NODES_MAX
+from trimaran.storage.limits import (
+    HOLD_MS_MAX,
+    OPERATION_BYTES_MAX,
+    WORKFLOW_DEPTH_MAX,
+    WORKFLOW_NAME_BYTES_MAX,
+    WORKFLOW_NODES_MAX,
+    WORKFLOW_QUEUES_MAX,
+)
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
+from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.rights import Right
+from trimaran.storage.roles import ALL_QUEUES
 
 TIMEOUT_MS = 10 * 60 * 1000
 _PLACE = "$.nodes[{position}]"
+_REMEDIES = {
+    "too many queues": f"Use at most {WORKFLOW_QUEUES_MAX} queues, or split the workflow.",
+    "nested too deep": f"Nest at most {WORKFLOW_DEPTH_MAX} chains and groups, or split the workflow.",
+    "ends after": "Correct the numbers in chain and group: they count all nested nodes.",
+    "not the next node": "Set first to the number of stored nodes. No node can follow a complete workflow.",
+    "exceeds the bytes_max": "Send a smaller message, or raise the queue's bytes_max.",
+    "stored_bytes quota": "Split the workflow, or raise the quota.",
+}
+"""The remedy for each cause of `WORKFLOW_INVALID`. The causes are replicated, so their texts never change."""
 _Label = Annotated[str, text(WORKFLOW_NAME_BYTES_MAX, "A label for the console.", least=0)]
 _Number = Annotated[int, msgspec.Meta(ge=0, le=WORKFLOW_NODES_MAX - 1)]
 
@@ -115,8 +135,22 @@ async def upload_workflow(request: web.Request) -> web.Response:
     block = encode_block(messages)
     if len(block) + len(msgspec.msgpack.encode(operation)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
+    await _authorize_stored_parts(request, operation)
     stored = (await submit(request, operation, block, as_problem=_refused)).outcome
     return respond(request, WorkflowUploadedOut(stored.uploaded, stored.size))
+
+
+async def _authorize_stored_parts(request: web.Request, part: UploadWorkflow) -> None:
+    """Any part can start or abandon a workflow, so it also needs the right to send to the queues of the other parts."""
+    key = request[GRANT].key
+    if key is None or ALL_QUEUES in key.queues:
+        return
+    query = GetWorkflow(part.queue, part.workflow)
+    found = (await submitter_of(request).already_counted().submit(reservation_of(request), query, b"", None)).outcome
+    if not isinstance(found, Refused):
+        require_on_queues(request, Right.SEND, found.workflow)
+    elif found.code != refusals.WORKFLOW_NOT_FOUND:
+        raise refused(found)
 
 
 def _planned(node: WorkflowNodeIn | PackedWorkflowNodeIn, place: str, default_queue: str) -> PlannedNode:
@@ -145,6 +179,8 @@ def _refused(refusal: Refused) -> Problem:
     if refusal.code == refusals.WORKFLOW_INVALID:
         field = _PLACE.format(position=refusal.position)
         problem.document |= {"field": field, "detail": f"{field}: {refusal.detail}."}
+        remedies = (remedy for cause, remedy in _REMEDIES.items() if cause in refusal.detail)
+        problem.document["remedy"] = next(remedies, problem.document["remedy"])
     elif refusal.code in (refusals.QUEUE_NOT_FOUND, refusals.QUEUE_FULL):
         problem.document["detail"] = f"{problem.document['detail'].removesuffix('.')} (queue {refusal.queue})."
     elif refusal.code == refusals.QUOTA_EXCEEDED:

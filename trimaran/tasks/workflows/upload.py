@@ -82,7 +82,7 @@ def _remedy(rejection: APIError) -> str | None:
     if rejection.status == 403 or rejection.error_type == "queue-not-found":
         return "Create all queues of the workflow, and allow this access key to send to them"
     if rejection.error_type == "workflow-invalid" and "bytes_max of queue" not in rejection.detail:
-        return "Split the workflow, or raise the quota"
+        return rejection.remedy
     is_unknown_route = rejection.status == 404 and rejection.error_type != "workflow-not-found"
     if is_unknown_route or rejection.error_type == "upgrade-not-finished":
         return "Upgrade all nodes, and finish the upgrade to level 9"
