@@ -220,3 +220,17 @@ async def test_late_step_that_can_never_fit_is_named_and_leaves_no_upload(monkey
             return not (await client.request("GET", "/v1/queues/tasks/workflows"))["workflows"]
 
         await eventually(is_abandoned, "the earlier parts are deleted", 20)
+
+
+async def test_callback_can_return_the_failures_of_its_group():
+    app, t = shop()
+    t.broken.add(2)
+
+    @app.task
+    def hinted(outcomes) -> list[int | TaskFailed]:
+        return outcomes
+
+    group = app.group([t.same.bind(1), t.same.bind(2)], allow_failures=True)
+    async with InMemoryCluster(app):
+        job = await app.chain(group, t.same, hinted).aenqueue()
+        assert repr(await job.result(20)) == "[1, TaskFailed('same', '2 is broken')]"

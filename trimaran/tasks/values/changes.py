@@ -18,6 +18,7 @@ from uuid import UUID
 
 from msgspec import inspect as types
 
+from trimaran.client.errors import TaskFailed
 from trimaran.tasks.values.records import field_names, fields_of, is_model, is_record
 
 _SEQUENCES = (list, tuple)
@@ -102,7 +103,7 @@ def _is_same_set(sent: Any, received: set[Any] | frozenset[Any], declared: types
 
 def _is_same_scalar(sent: Any, received: Any, *, is_declared: bool) -> bool:
     if type(sent) is type(received):
-        if isinstance(sent, datetime | time | Decimal):
+        if isinstance(sent, datetime | time | Decimal | TaskFailed):
             return str(sent) == str(received)
         return bool(sent == received or (sent != sent and received != received))  # NaN is not equal to itself.
     if isinstance(sent, datetime) and isinstance(received, datetime):

@@ -55,7 +55,12 @@ class ValueCodec:
             raise ValueError(str(error)) from error
 
     def _encode_checked(self, value: Any) -> tuple[str, Shape | None]:
-        text = to_json(value)
+        try:
+            text = to_json(value)
+        except TypeError as error:
+            if not str(error).startswith("TaskFailed "):  # It has a shape, but no form in JSON.
+                raise
+            return self._encode_with_shape(value, None)
         mismatch = None
         try:
             received = self._by_hint(text)
@@ -66,6 +71,9 @@ class ValueCodec:
             pass
         except ValueError as error:
             mismatch = error
+        return self._encode_with_shape(value, mismatch)
+
+    def _encode_with_shape(self, value: Any, mismatch: ValueError | None) -> tuple[str, Shape]:
         plain, shape = describe(value, self._classes())
         if mismatch is not None and shape == PLAIN and self._is_strict:
             raise TypeError(f"it does not match the type hint: {mismatch}")

@@ -5,6 +5,7 @@ one of these JSON values:
 
     "json"                              plain JSON
     "bytes", "datetime", "nan", …       a scalar
+    "failure"                           a `TaskFailed`, as its task and its reason
     ["tuple", SHAPES]                   likewise "list", "set" and "frozenset"
     ["dict", KEY SHAPES, SHAPES]
     ["dataclass", NAME, SHAPES]
@@ -28,6 +29,7 @@ from uuid import UUID
 import msgspec
 
 from trimaran.client.codec import from_json, to_json
+from trimaran.client.errors import TaskFailed
 from trimaran.tasks.values.records import fields_of, is_model, is_record
 
 Shape = Any
@@ -51,6 +53,8 @@ def describe(value: Any, classes: Mapping[str, type]) -> tuple[Any, Shape]:
     for name, scalar in _SCALARS.items():
         if isinstance(value, scalar):
             return msgspec.to_builtins(value), name
+    if kind is TaskFailed:
+        return [value.task, value.reason], "failure"
     if isinstance(value, dict):
         keys, key_shapes = _pack([_describe_key(key, classes) for key in value])
         items, shapes = _pack([describe(item, classes) for item in value.values()])
@@ -76,6 +80,8 @@ def restore(value: Any, shape: Shape, classes: Mapping[str, type]) -> Any:
             return msgspec.convert(value, _SCALARS[shape])
         case str() if shape in _NOT_FINITE:
             return float(shape)
+        case "failure":
+            return TaskFailed(*value)
         case ["dict", key_shapes, shapes]:
             keys = [_restore_key(key, each, classes) for key, each in zip(value, cycle(key_shapes))]
             return dict(zip(keys, _restore_all(value.values(), shapes, classes), strict=True))
