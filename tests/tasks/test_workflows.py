@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections import Counter
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import date
 from types import SimpleNamespace
 
@@ -15,7 +16,7 @@ from tests.processes.nodes import eventually
 from trimaran import Conflict, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
-from trimaran.tasks.signature import read_body
+from trimaran.tasks.signature import UnknownCall, read_body
 from trimaran.tasks.workflows.fallback import planner, steps
 from trimaran.tasks.workflows.fallback.messages import CONTINUATION, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
@@ -345,3 +346,79 @@ async def test_each_step_is_enqueued_once_if_one_transition_fails(fault, positio
 async def test_each_step_is_enqueued_once_under_random_faults(seed, monkeypatch, has_record):
     rng = random.Random(seed)
     assert await run_with_faults(monkeypatch, lambda number: rng.choice([*FAULTS, None])) >= TRANSITIONS[has_record]
+
+
+@dataclass
+class Boat:
+    launched: date
+
+
+async def test_workflow_continues_and_keeps_its_results_after_a_task_is_renamed(has_record):
+    app, t = shop()
+    boat = Boat(date(2030, 1, 1))
+
+    @app.task
+    def build() -> Boat:
+        return boat
+
+    @app.task
+    def pair() -> object:
+        return (1, b"a")
+
+    @app.task
+    def inspect(boats: list[Boat | TaskFailed]) -> bool:
+        return boats == [boat, boat]
+
+    async with InMemoryCluster(app, worker=False) as client:
+        finished = await app.group([t.add.bind(3, 4), pair, build]).aenqueue()
+        hinted = await app.group([build, build]).then(inspect.using(delay=60)).aenqueue()
+        plain = await app.chain(t.add.bind(3, 4), t.same.using(delay=60)).aenqueue()
+        await client.run_until_idle()
+        for name in ("add", "pair", "build"):
+            del app.tasks[name]
+        await client.advance_time(60)
+        await client.run_until_idle()
+        assert (await hinted.result(0), await plain.result(0)) == (True, 7)
+        assert await finished.result(0) == [7, (1, b"a"), {"launched": "2030-01-01"}]
+        app.task(name="build")(build.function)
+        assert (await finished.result(0))[2] == boat
+
+
+async def test_workflow_result_with_a_class_needs_some_task_that_has_it(has_record):
+    app = App()
+
+    @app.task
+    def launch(unused: Boat | None = None):
+        return Boat(date(2030, 1, 1))
+
+    async with InMemoryCluster(app) as client:
+        job = await app.chain(launch.bind()).aenqueue()
+        await client.run_until_idle()
+        app.tasks["renamed"] = app.tasks.pop("launch")
+        assert await job.result(0) == Boat(date(2030, 1, 1))
+        del app.tasks["renamed"]
+        with pytest.raises(TaskFailed, match="launch is not registered.*Boat"):
+            await job.result(0)
+
+
+async def test_previous_result_can_be_an_item_of_variadic_arguments(has_record):
+    app, t = shop()
+
+    @app.task
+    def collect(*numbers: int, **named: int) -> list[object]:
+        return [list(numbers), named]
+
+    async with InMemoryCluster(app, worker=False) as client:
+        steps = [collect, collect.bind(PREVIOUS, 1, PREVIOUS, 2), collect.bind(a=1, b=PREVIOUS)]
+        job = await app.chain(t.same.bind(7), app.group(steps)).aenqueue()
+        await client.run_until_idle()
+        assert await job.result(0) == [[[7], {}], [[7, 1, 7, 2], {}], [[], {"a": 1, "b": 7}]]
+        assert {"numbers": [7, 1, 7, 2]} in [each.arguments for each in await client.enqueued(collect)]
+        await app.chain(t.same.bind(7), collect.using(queue="unserved")).aenqueue()
+        await client.run_until_idle()
+        body = read_body((await client.queue("unserved").peek())[0]["body"])
+        del body.arguments["$step" if has_record else "$workflow"]
+        with pytest.raises(UnknownCall):
+            collect.signature.read(body)  # as a worker of release 0.3.0 does
+        with pytest.raises(TypeError, match="PREVIOUS can only be a whole argument"):
+            await app.chain(t.same.bind(7), t.same.bind([PREVIOUS])).aenqueue()

@@ -116,7 +116,7 @@ class Execution:
         try:
             arguments, step = read_call(self._app, task, body)
             if type(step) is StepInfo:
-                arguments.update(await start_step(self._app, message, step))
+                await start_step(self._app, message, task, step, arguments)
         except UnknownCall as error:
             raise self._unknown(str(error)) from None
         self.call = call = Call(task, arguments, dict(message.attributes), message)

@@ -29,6 +29,7 @@ TYPED = "typed result: "
 """Prefix of a note that holds a result together with the shape of its types. No JSON text begins like it."""
 NO_RESULT = "no result: "
 """Prefix of a note that says why the result could not be stored. No JSON text begins like it either."""
+MISPLACED_PREVIOUS = "PREVIOUS can only be a whole argument of a step in a workflow"
 
 
 class CallBody(msgspec.Struct, omit_defaults=True):
@@ -101,6 +102,14 @@ class Signature:
         """Whether the function takes any arguments."""
         return bool(self._signature.parameters)
 
+    def is_variadic(self, name: str) -> bool:
+        """Whether a parameter is that for `*args` or `**kwargs`."""
+        return self._signature.parameters[name].kind.name.startswith("VAR_")
+
+    def hint(self, name: str) -> Any:
+        """Return a parameter's type hint, or `Any`."""
+        return self._hints.get(name, Any)
+
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments by parameter name. Raises `TypeError` if they do not match the signature."""
         if self._wrapper is None:
@@ -125,7 +134,8 @@ class Signature:
             try:
                 text, shape = self._codec(name, body.is_bound).encode(self._unpacked(name, value, body.is_bound))
             except (TypeError, UnknownCall) as error:
-                raise TypeError(f"cannot send argument {name} of task {self.name}: {error}") from error
+                cause = MISPLACED_PREVIOUS if str(error).startswith("_Previous ") else error
+                raise TypeError(f"cannot send argument {name} of task {self.name}: {cause}") from error
             texts[name] = msgspec.Raw(text.encode())
             if shape is not None:
                 body.shapes[name] = shape
@@ -181,11 +191,7 @@ class Signature:
 
     def read_result(self, note: str) -> Any:
         """Decode the note of `result_body`. Raises `NoResult` if the result could not be stored."""
-        if note.startswith(NO_RESULT):
-            raise NoResult(note.removeprefix(NO_RESULT))
-        if not note.startswith(TYPED):
-            return self._result_codec.decode(note, None)
-        return self._result_codec.decode(*msgspec.json.decode(note[len(TYPED) :], type=tuple[msgspec.Raw, Shape]))
+        return read_note(note, self._result_codec)
 
     def _unpacked(self, name: str, value: Any, is_bound: bool) -> Any:
         """Return the tuple of a `*args` parameter as the list that it is decoded as."""
@@ -207,16 +213,16 @@ class Signature:
             elif parameter.kind is parameter.VAR_KEYWORD:
                 hint = GenericAlias(dict, (str, hint))
             # A decorator may shift or convert arguments, so they need not match the function's hints.
-            self._codecs[name] = ValueCodec(hint, self._classes, is_strict=self._wrapper is None)
+            self._codecs[name] = ValueCodec(hint, self.classes, is_strict=self._wrapper is None)
         return self._codecs[name]
 
     @cached_property
     def _any_codec(self) -> ValueCodec:
-        return ValueCodec(Any, self._classes, is_strict=False)
+        return ValueCodec(Any, self.classes, is_strict=False)
 
     @cached_property
     def _result_codec(self) -> ValueCodec:
-        return ValueCodec(self._hints["return"], self._classes, is_strict=False)
+        return ValueCodec(self._hints["return"], self.classes, is_strict=False)
 
     @cached_property
     def _hints(self) -> dict[str, Any]:
@@ -242,7 +248,7 @@ class Signature:
     def _hinted_classes(self) -> list[type]:
         return classes_in(self._hints.values())
 
-    def _classes(self) -> dict[str, type]:
+    def classes(self) -> dict[str, type]:
         """Return the classes in the hints by name, and those of their subclasses that every worker has imported."""
         classes = {}
         for kind in self._hinted_classes:
@@ -253,6 +259,15 @@ class Signature:
                 if subclass.__module__ in (kind.__module__, self._globals.get("__name__")):
                     classes[subclass.__qualname__] = subclass
         return classes | {kind.__qualname__: kind for kind in self._hinted_classes}
+
+
+def read_note(note: str, codec: ValueCodec) -> Any:
+    """Decode a result with this codec. See `Signature.read_result`."""
+    if note.startswith(NO_RESULT):
+        raise NoResult(note.removeprefix(NO_RESULT))
+    if not note.startswith(TYPED):
+        return codec.decode(note, None)
+    return codec.decode(*msgspec.json.decode(note[len(TYPED) :], type=tuple[msgspec.Raw, Shape]))
 
 
 def no_result(cause: str) -> str:

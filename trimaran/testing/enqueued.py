@@ -16,6 +16,7 @@ from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import NoResult, read_body
 from trimaran.tasks.workflows import plan, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTROL_TASK
+from trimaran.tasks.workflows.inputs import give_inputs
 from trimaran.tasks.workflows.steps import read_call
 
 
@@ -78,11 +79,12 @@ class JobLog:
             arguments = dict(given)
             inputs = step.inputs if isinstance(step, plan.StepInfo) else []
             if "arguments" in message:  # The cluster may no longer have the input of a step that has started.
-                arguments |= {name: value for name, value in message["arguments"].items() if name in inputs}
+                names = {name.partition("[")[0] for name in inputs}
+                arguments |= {name: value for name, value in message["arguments"].items() if name in names}
             elif inputs:
                 with suppress(APIError, NoResult):
                     path = f"{client.queue(queue).path}/messages/{message['message_id']}/input"
-                    arguments |= dict.fromkeys(inputs, await results.fetch(client, path, self._app.tasks))
+                    give_inputs(arguments, inputs, await results.fetch(client, path, self._app.tasks))
         else:
             arguments = {
                 name: msgspec.json.decode(text)

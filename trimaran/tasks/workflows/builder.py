@@ -13,7 +13,8 @@ import msgspec
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.tasks.sending import Producer, encode_call
-from trimaran.tasks.task import PREVIOUS, BoundTask, Task, TaskWithOptions
+from trimaran.tasks.task import BoundTask, Task, TaskWithOptions
+from trimaran.tasks.workflows.inputs import mark_items, take_inputs
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
 from trimaran.tasks.workflows.plan import Chain, Group, Plan, Step, needs_input
 from trimaran.tasks.workflows.results import TaskRegistry
@@ -114,10 +115,9 @@ class _Encoder:
         if bound.options.get("priority", 0) not in range(10):
             raise ValueError(f"the priority of step {bound.task.name} must be from 0 to 9")
         arguments = bound.copy_arguments()
-        inputs = [name for name, value in arguments.items() if value is PREVIOUS]
-        for name in inputs:
-            del arguments[name]
+        inputs = take_inputs(bound.task.signature, arguments)
         queue, call, options = await encode_call(self._app, bound, arguments)
+        mark_items(call, inputs)
         attributes = options.get("attributes", {})
         # The plan is JSON, which has no type for bytes, so binary attributes need an explicit type.
         if binary := [name for name, value in attributes.items() if isinstance(value, bytes)]:
@@ -139,5 +139,7 @@ def _as_member(member: Member) -> BoundTask[Any] | Workflow:
     if isinstance(member, TaskWithOptions):
         return member.as_step()
     if not isinstance(member, BoundTask | Workflow):
-        raise TypeError(f"a step is a task, a call such as task.bind(7), a chain or a group, not {member!r:.100}")
+        raise TypeError(
+            f"a step is a task from @app.task, a call such as task.bind(7), a chain or a group, not {member!r:.100}"
+        )
     return member

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -10,11 +9,11 @@ import msgspec
 from trimaran.client.base_client import BaseClient
 from trimaran.client.errors import TaskFailed
 from trimaran.tasks.jobs import Clients
-from trimaran.tasks.signature import NoResult, UnknownCall
+from trimaran.tasks.signature import NoResult
 from trimaran.tasks.task import Task
+from trimaran.tasks.workflows.notes import Tasks, member_hint, read_result
 
 RESULT_BYTES_MAX = 1024 * 1024
-Tasks = Mapping[str, Task[Any, Any, Any]]
 
 
 class TaskRegistry(Clients, Protocol):
@@ -28,18 +27,19 @@ def header_of(task: Task[Any, Any, Any]) -> str:
     return msgspec.json.encode(task.name).decode() + "\n"
 
 
-async def fetch(client: BaseClient, path: str, tasks: Tasks) -> Any:
-    """Read and decode all pages of a result. Raises `NoResult` if a part is not stored, and `UnknownCall`."""
+async def fetch(client: BaseClient, path: str, tasks: Tasks, hint: Any = Any) -> Any:
+    """Read and decode all pages of a result. `read_result` describes `hint` and the errors."""
     whole: list[Any] = []
-    incomplete = [(whole, 1)]
+    incomplete = [(whole, 1, hint)]
     start = 0
     while start is not None:
         page = (await client.nodes.request("GET", f"{path}?start={start}")).document
         for item in page["items"]:
-            value = [] if "members" in item else _decode(item, tasks)
-            incomplete[-1][0].append(value)
+            members, _, hint = incomplete[-1]
+            value = [] if "members" in item else _decode(item, tasks, hint)
+            members.append(value)
             if "members" in item:
-                incomplete.append((value, item["members"]))
+                incomplete.append((value, item["members"], member_hint(hint)))
             while incomplete and len(incomplete[-1][0]) == incomplete[-1][1]:
                 incomplete.pop()
         start = page.get("next")
@@ -48,12 +48,10 @@ async def fetch(client: BaseClient, path: str, tasks: Tasks) -> Any:
     return whole[0]
 
 
-def _decode(item: dict[str, Any], tasks: Tasks) -> Any:
+def _decode(item: dict[str, Any], tasks: Tasks, hint: Any) -> Any:
     if "failure" in item:
         return TaskFailed(item["failure"]["name"], item["failure"]["reason"])
     if "result" not in item:
         raise NoResult("a step was acked without a result, or its result is no longer stored")
     header, _, note = item["result"].partition("\n")
-    if (name := msgspec.json.decode(header, type=str)) not in tasks:
-        raise UnknownCall(f"task {name}, whose result is needed, is not registered in this application")
-    return tasks[name].signature.read_result(note)
+    return read_result(tasks, msgspec.json.decode(header, type=str), note, hint)

@@ -18,6 +18,7 @@ from trimaran.tasks.workflows import results
 from trimaran.tasks.workflows.commit import TEMPORARY, commit_when_possible
 from trimaran.tasks.workflows.fallback import steps as fallback
 from trimaran.tasks.workflows.fallback.messages import Run
+from trimaran.tasks.workflows.inputs import give_inputs, input_hint, read_arguments
 from trimaran.tasks.workflows.plan import ARGUMENT, StepInfo
 
 RETRY_S = 1.0
@@ -30,17 +31,21 @@ def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Argu
     if not body.arguments or ARGUMENT not in body.arguments:
         return fallback.read_call(app, task, body)
     step = _read_info(body.arguments.pop(ARGUMENT))
-    return task.signature.read(body), step
+    return read_arguments(task.signature, body, step.inputs), step
 
 
-async def start_step(app: App, message: AsyncMessage[str], step: StepInfo) -> dict[str, Any]:
-    """Return the arguments that take the previous result. Cancels the execution if the workflow was cancelled."""
+async def start_step(
+    app: App, message: AsyncMessage[str], task: Task[Any, Any, Any], step: StepInfo, arguments: Arguments
+) -> None:
+    """Add the previous result to the arguments. Cancels the execution if the workflow was cancelled."""
     client = message.queue.client
     path = f"{message.queue.path}/messages/{message.id}/input"
     try:
         if step.inputs:
-            return dict.fromkeys(step.inputs, await results.fetch(client, path, app.tasks))
-        await client.nodes.request("GET", path + "?check_only=true")
+            value = await results.fetch(client, path, app.tasks, input_hint(task.signature, step.inputs))
+            give_inputs(arguments, step.inputs, value)
+        else:
+            await client.nodes.request("GET", path + "?check_only=true")
     except NoResult as error:
         raise DeadLetter(f"the workflow cannot continue: {error}") from None
     except TEMPORARY as error:
@@ -58,7 +63,6 @@ async def start_step(app: App, message: AsyncMessage[str], step: StepInfo) -> di
             raise
         if step.inputs:
             raise DeadLetter("the step has no input, because it is a copy or its workflow was deleted") from None
-    return {}
 
 
 async def finish_step(

@@ -13,7 +13,7 @@ from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
-from trimaran.tasks.signature import NoResult
+from trimaran.tasks.signature import NoResult, UnknownCall
 from trimaran.tasks.status import FORGOTTEN, PENDING, JobState, Status, observe, wait_until_ended
 from trimaran.tasks.workflows.fallback import results
 from trimaran.tasks.workflows.fallback.messages import key_of
@@ -45,7 +45,7 @@ class LegacyRef:
         state = await wait_until_ended(partial(self._follow, client), timeout)
         try:
             return results.read(results.from_note(state.result_note("workflow")), self.app.tasks)
-        except NoResult as error:
+        except (NoResult, UnknownCall) as error:
             raise TaskFailed("workflow", str(error)) from None
 
     async def status(self, client: AsyncClient) -> Status:

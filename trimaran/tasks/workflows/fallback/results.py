@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
-from trimaran.tasks.signature import NO_RESULT, NoResult, UnknownCall, limit_note
-from trimaran.tasks.task import Task
+from trimaran.tasks.signature import NO_RESULT, NoResult, limit_note
+from trimaran.tasks.workflows.notes import Tasks, member_hint, read_result
 
 PREFIX = "workflow result: "
 """The beginning of the note with which a workflow ends."""
@@ -52,18 +51,15 @@ def from_note(note: str) -> Result:
     return msgspec.json.decode(note[len(PREFIX) :], type=Result) if note.startswith(PREFIX) else Result("", note)
 
 
-def read(result: Result, tasks: Mapping[str, Task[Any, Any, Any]], previous: str = "") -> Any:
-    """Decode a result with the return types of its tasks. Raises `NoResult` if a part could not be stored."""
+def read(result: Result, tasks: Tasks, hint: Any = Any, previous: str = "") -> Any:
+    """Decode a result with the return types of its tasks. `read_result` describes `hint` and the errors."""
     if isinstance(result.value, list):
         values = []
         name = ""
         for member in result.value:
             name = member.task or name
-            values.append(read(member, tasks, name))
+            values.append(read(member, tasks, member_hint(hint), name))
         return values
     if result.value.startswith(NO_RESULT):
         raise NoResult(result.value.removeprefix(NO_RESULT))
-    name = result.task or previous
-    if name not in tasks:
-        raise UnknownCall(f"task {name}, whose result is needed, is not registered in this application")
-    return tasks[name].signature.read_result(result.value)
+    return read_result(tasks, result.task or previous, result.value, hint)

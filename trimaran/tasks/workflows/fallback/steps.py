@@ -18,6 +18,7 @@ from trimaran.tasks.workflows.commit import TEMPORARY, Completion, commit
 from trimaran.tasks.workflows.fallback import messages, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
 from trimaran.tasks.workflows.fallback.results import Result
+from trimaran.tasks.workflows.inputs import give_inputs, input_hint, read_arguments
 from trimaran.tasks.workflows.plan import Use
 
 RETRY_S = 5.0
@@ -30,9 +31,9 @@ def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Argu
     if not body.arguments or ARGUMENT not in body.arguments:
         return task.signature.read(body), None
     run = messages.read_run(body.arguments.pop(ARGUMENT))
-    arguments = task.signature.read(body)
+    arguments = read_arguments(task.signature, body, run.inputs)
     if run.input is not None:
-        arguments.update(dict.fromkeys(run.inputs, results.read(run.input, app.tasks)))
+        give_inputs(arguments, run.inputs, results.read(run.input, app.tasks, input_hint(task.signature, run.inputs)))
     return arguments, run
 
 

@@ -1,0 +1,59 @@
+"""The places of `PREVIOUS` in a step's arguments.
+
+An *input* is the name of a parameter, or `args[0]` or `kwargs[name]` for an item of a variadic one. A message also has
+an empty argument with the name of each such item, so that workers of earlier releases reject the call.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from trimaran.tasks.signature import Arguments, CallBody, Signature
+from trimaran.tasks.task import PREVIOUS
+
+
+def take_inputs(signature: Signature, arguments: dict[str, Any]) -> list[str]:
+    """Remove each `PREVIOUS` from the arguments, and return the inputs."""
+    inputs = []
+    for name, value in list(arguments.items()):
+        if value is PREVIOUS:
+            inputs.append(name)
+            del arguments[name]
+        elif getattr(arguments, "is_bound", True) and signature.is_variadic(name):
+            items = dict(enumerate(value)) if isinstance(value, tuple) else value
+            inputs += [f"{name}[{key}]" for key, item in items.items() if item is PREVIOUS]
+            rest = {key: item for key, item in items.items() if item is not PREVIOUS}
+            arguments[name] = tuple(rest.values()) if isinstance(value, tuple) else rest
+    return inputs
+
+
+def mark_items(call: CallBody, inputs: list[str]) -> None:
+    """Add the empty arguments to an encoded call."""
+    if items := [name for name in inputs if "[" in name]:
+        call.arguments = (call.arguments or {}) | dict.fromkeys(items, msgspec.Raw(b"null"))
+
+
+def read_arguments(signature: Signature, call: CallBody, inputs: list[str]) -> Arguments:
+    """Decode a step's arguments, without its inputs."""
+    for name in inputs:
+        (call.arguments or {}).pop(name, None)
+    return signature.read(call)
+
+
+def input_hint(signature: Signature, inputs: list[str]) -> Any:
+    """Return the type hint of the first input, or `Any`."""
+    return signature.hint(inputs[0].partition("[")[0]) if inputs else Any
+
+
+def give_inputs(arguments: dict[str, Any], inputs: list[str], value: Any) -> None:
+    """Put the previous result in the place of each input."""
+    for name in inputs:
+        parameter, is_item, key = name.removesuffix("]").partition("[")
+        if not is_item or not getattr(arguments, "is_bound", True):
+            arguments[name] = value
+        elif isinstance(items := arguments[parameter], dict):
+            items[key] = value
+        else:
+            items.insert(int(key), value)
