@@ -17,6 +17,7 @@ from trimaran.tasks.sending import encode_call
 from trimaran.tasks.signature import write_body
 from trimaran.tasks.task import BoundTask
 from trimaran.tasks.workflows.builder import Workflow
+from trimaran.tasks.workflows.ids import new_outbox_id
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob
 
 T = TypeVar("T")
@@ -39,6 +40,7 @@ class _Encoder:
         if isinstance(work, Workflow):
             app = cast(App, work._app)
             plan = await work.encode()
+            plan.id = new_outbox_id()
             settings = {name: _queue_settings(app, name) for name in sorted(plan.queues)}
             rows = [to_workflow_row(str(uuid4()), plan.queue, plan.id, part, settings) for part in plan.parts()]
             return rows, PendingRef(app, None, plan.handle_id, plan.queue, plan.id)

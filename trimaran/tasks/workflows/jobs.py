@@ -2,24 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
 import re
-from contextlib import suppress
 from typing import Any
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, NotFound, TaskFailed
+from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
-from trimaran.tasks.signature import NoResult
+from trimaran.tasks.signature import NoResult, UnknownCall
 from trimaran.tasks.status import JobState, Status, wait_until_ended
 from trimaran.tasks.workflows import results
 from trimaran.tasks.workflows.fallback.ref import LegacyRef
+from trimaran.tasks.workflows.ids import outbox_age_s
 from trimaran.tasks.workflows.results import TaskRegistry
 
 _ID = re.compile(r"([0-9a-f]{32}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)
 """The id of a handle: the workflow's id in the cluster, and its queue."""
 FORGOTTEN = "it is not stored: its queue was deleted, or it finished longer ago than that queue's history setting"
+IN_OUTBOX = "it may still be in the outbox: check that its transaction has committed, and see `trimaran outbox status`"
+RELAY_POLL_S = 0.2
+CANCEL_WAIT_S = 10.0
+"""How long `cancel` waits for a relay. One that has died is replaced in half of this time."""
+RESULT_WAIT_S = 24 * 3600.0
+"""An older workflow from an outbox may have finished and been forgotten, so `result` stops waiting for a relay."""
 
 
 class WorkflowRef:
@@ -30,23 +39,34 @@ class WorkflowRef:
         self.id = f"{workflow_id}:{queue}"
         self._queues = [queue]
         self._path = f"/v1/queues/{queue}/workflows/{workflow_id}"
+        self._workflow_id = workflow_id
+        self._was_found = False
+
+    def _may_be_in_outbox(self, age_max_s: float = math.inf) -> bool:
+        age_s = outbox_age_s(self._workflow_id)
+        return not self._was_found and age_s is not None and age_s < age_max_s
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
         """See `WorkflowJob.result`."""
 
         async def poll(wait_s: float) -> JobState:
             check_wait(self._queues, timeout)
-            return await self._observe(client, wait_s)
+            state = await self._observe(client, wait_s)
+            if state.status == "unknown" and self._may_be_in_outbox(RESULT_WAIT_S):
+                await asyncio.sleep(min(wait_s, RELAY_POLL_S))
+                return state._replace(status="ready")
+            return state
 
         try:
             state = await wait_until_ended(poll, timeout)
         except TimeoutError:
-            raise TimeoutError(f"workflow {self.id} is still running") from None
+            cause = "is still running" if self._was_found else f"has not been found; {IN_OUTBOX}"
+            raise TimeoutError(f"workflow {self.id} {cause}") from None
         if state.status != "succeeded":
             raise TaskFailed("workflow", state.reason)
         try:
             return await results.fetch(client, self._path + "/result", self.app.tasks)
-        except NoResult as error:
+        except (NoResult, UnknownCall) as error:
             raise TaskFailed("workflow", str(error)) from None
         except NotFound:
             raise TaskFailed("workflow", FORGOTTEN) from None
@@ -57,8 +77,18 @@ class WorkflowRef:
 
     async def cancel(self, client: AsyncClient) -> None:
         """See `WorkflowJob.cancel`."""
-        with suppress(NotFound):
-            await client.nodes.request("POST", self._path + "/cancel", deduplicate=False)
+        until_s = now_s() + CANCEL_WAIT_S
+        while True:
+            try:
+                await client.nodes.request("POST", self._path + "/cancel", deduplicate=False)
+                return
+            except NotFound as error:
+                if not self._may_be_in_outbox():
+                    return
+                if now_s() >= until_s or not self._may_be_in_outbox(RESULT_WAIT_S):
+                    error.remedy = f"It was not cancelled. Unless it has finished long ago, {IN_OUTBOX}"
+                    raise
+            await asyncio.sleep(RELAY_POLL_S)
 
     async def _observe(self, client: AsyncClient, wait_s: float) -> JobState:
         try:
@@ -66,7 +96,9 @@ class WorkflowRef:
         except APIError as error:
             if error.status != 404 and error.error_type != "upgrade-not-finished":
                 raise
-            return JobState("unknown", "", 0, reason=FORGOTTEN)
+            reason = f"{FORGOTTEN}; or {IN_OUTBOX}" if self._may_be_in_outbox() else FORGOTTEN
+            return JobState("unknown", "", 0, reason=reason)
+        self._was_found = True
         self._queues = found["queues"]
         return JobState("running" if found["status"] == "uploading" else found["status"], "", 0, reason=_reason(found))
 
@@ -114,7 +146,11 @@ class WorkflowJob:
         return in_background(self._ref.status(self._ref.app.client.core))
 
     def cancel(self) -> None:
-        """Cancel the workflow for good, unless it has finished. Its steps are removed, including the dead letters."""
+        """Cancel the workflow for good, unless it has finished. Its steps are removed, including the dead letters.
+
+        Raises:
+            NotFound: It comes from an outbox, and no relay has sent it within ten seconds. It may still run.
+        """
         in_background(self._ref.cancel(self._ref.app.client.core))
 
     def __repr__(self) -> str:

@@ -1,0 +1,75 @@
+"""The handle of a workflow that is committed, but that no relay has sent yet."""
+
+import asyncio
+
+import pytest
+
+from tests.outbox.shop import only_sqlite, until
+from trimaran import NotFound
+from trimaran.client.nodes import Nodes
+from trimaran.outbox import Relay
+from trimaran.tasks import App, TaskFailed
+from trimaran.tasks.workflows import jobs
+from trimaran.testing import InMemoryCluster
+
+pytestmark = only_sqlite
+app = App()
+echo = app.task(name="echo")(lambda value: value)
+
+
+@pytest.fixture
+async def client():
+    async with InMemoryCluster(app, worker=False) as client:
+        yield client
+
+
+@pytest.fixture
+def handle(shop):
+    with shop.transaction() as outbox:
+        return app.aworkflow(outbox.enqueue(app.chain(echo.bind(7), echo)).id)
+
+
+async def relay_during(call, shop, client, monkeypatch):
+    """Start a call, and relay the workflow once the call has repeated its request."""
+    request, paths = Nodes.request, []
+    monkeypatch.setattr(Nodes, "request", lambda *given, **more: paths.append(given[2]) or request(*given, **more))
+    task = asyncio.create_task(call)
+    await until(lambda: len(paths) > 1 or task.done(), "the call waits")
+    await Relay(shop.url, client.url).drain()
+    return task
+
+
+async def test_workflow_result_waits_for_the_relay(shop, client, handle, monkeypatch):
+    with pytest.raises(TimeoutError, match="may still be in the outbox"):
+        await handle.result(0)
+    result = await relay_during(handle.result(60), shop, client, monkeypatch)
+    await client.run_until_idle()
+    assert await result == 7
+    await client.queue("tasks").delete()
+    await handle.cancel()
+    with pytest.raises(TaskFailed, match="its queue was deleted"):
+        await handle.result(0)
+
+
+async def test_workflow_cancel_waits_for_the_relay(shop, client, handle, monkeypatch):
+    monkeypatch.setattr(jobs, "CANCEL_WAIT_S", 60)
+    await (await relay_during(handle.cancel(), shop, client, monkeypatch))
+    assert await handle.status() == "cancelled"
+
+
+@pytest.mark.parametrize("limit", ["CANCEL_WAIT_S", "RESULT_WAIT_S"])
+async def test_workflow_cancel_raises_if_no_relay_sends_it(client, handle, monkeypatch, limit):
+    monkeypatch.setattr(jobs, limit, 0)
+    with pytest.raises(NotFound, match="It was not cancelled"):
+        await handle.cancel()
+
+
+async def test_workflow_that_may_have_been_forgotten_is_not_awaited(client, handle, monkeypatch):
+    direct = app.aworkflow((await app.chain(echo.bind(7)).aenqueue()).id)
+    await client.queue("tasks").delete()
+    await direct.cancel()
+    with pytest.raises(TaskFailed, match="history setting$"):
+        await direct.result(0)
+    monkeypatch.setattr(jobs, "RESULT_WAIT_S", 0)
+    with pytest.raises(TaskFailed, match="or it may still be in the outbox"):
+        await handle.result(0)

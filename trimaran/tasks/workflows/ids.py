@@ -1,0 +1,19 @@
+"""The ids of workflows in an outbox. They tell a handle that the cluster may not have the workflow yet."""
+
+from __future__ import annotations
+
+import time
+from secrets import token_hex
+
+_MARK = "0b0c"
+"""It follows twelve random digits, where the random UUID of any other workflow has a 4."""
+
+
+def new_outbox_id() -> str:
+    """Return 32 hexadecimal digits, which end in the current time."""
+    return f"{token_hex(6)}{_MARK}{token_hex(4)}{int(time.time()):08x}"
+
+
+def outbox_age_s(workflow_id: str) -> float | None:
+    """Return the time since a workflow was inserted into an outbox, or None if it was enqueued directly."""
+    return time.time() - int(workflow_id[-8:], 16) if workflow_id.startswith(_MARK, 12) else None
