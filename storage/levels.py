@@ -116,6 +116,8 @@ OWNERS_LEVEL = 10
 """The definitions file or the program that owns a resource is recorded (`storage.records.owners`)."""
 SQS_DEDUP_LEVEL = 10
 """An SQS send deduplicates in a queue that has no window of its own (`Send.dedup_window_ms`)."""
+COUNT_ONLY_READY_LEVEL = 10
+"""The queue setting `count_only_ready`."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

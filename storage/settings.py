@@ -150,6 +150,8 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     a push target, or a leased or delayed message. With 0, the queue is never deleted.
     paused: deliver no messages. Sends, acks and retention are not affected. Replacing all settings with PUT does not
     end a pause.
+    count_only_ready: `messages_max` ignores leased, delayed and dead messages. When they become ready, the queue can
+    exceed that limit, and a send then evicts only as many messages as it adds.
     """
 
     fifo: bool = False
@@ -182,6 +184,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     sqs: dict[str, str] = {}
     delete_unused_after_ms: int = 0
     paused: bool = False
+    count_only_ready: bool = False
 
     @property
     def groups(self) -> bool:
