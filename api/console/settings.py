@@ -20,13 +20,17 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import QueueOut, QueuePutOut
-from trimaran.storage.levels import QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
+from trimaran.storage.levels import COUNT_ONLY_READY_LEVEL, QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 _CHANGED = "settings-changed"
 _NOT_FOR_FIFO = ("overflow", "ageing_ms")
-_LEVELS = {"paused": QUEUE_PAUSE_LEVEL, "delete_unused_after_ms": UNUSED_QUEUES_LEVEL}
+_LEVELS = {
+    "paused": QUEUE_PAUSE_LEVEL,
+    "delete_unused_after_ms": UNUSED_QUEUES_LEVEL,
+    "count_only_ready": COUNT_ONLY_READY_LEVEL,
+}
 
 
 class Difference(NamedTuple):

@@ -8,6 +8,7 @@ import msgspec
 
 from trimaran.storage.instants import Instant, Since
 from trimaran.storage.levels import (
+    COUNT_ONLY_READY_LEVEL,
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
     OWNERS_LEVEL,
@@ -71,6 +72,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         """See `Returns`."""
         compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
         return max(
+            COUNT_ONLY_READY_LEVEL if any(each.count_only_ready for each in compared) else LEVEL_MIN,
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
             QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,
             OWNERS_LEVEL if self.by_program else LEVEL_MIN,

@@ -141,10 +141,18 @@ class Queue(msgspec.Struct, array_like=True):
         """How many messages it holds, in any state."""
         return self.ready + self.leased + self.delayed + self.dead
 
+    def excess(self, count: int) -> int:
+        """How many messages must leave for `count` new ones, because of `messages_max`. It may be negative."""
+        settings = self.settings
+        if not settings.messages_max:
+            return 0
+        held = min(self.ready, settings.messages_max) if settings.count_only_ready else self.messages
+        return held + count - settings.messages_max
+
     def has_capacity(self, count: int, size: int) -> bool:
         """Whether it can hold `count` more messages of `size` bytes together."""
         settings = self.settings
-        if settings.messages_max and self.messages + count > settings.messages_max:
+        if settings.messages_max and self.excess(count) > 0:
             return False
         return not (settings.bytes_max and self.bytes + size > settings.bytes_max)
 

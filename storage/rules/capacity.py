@@ -43,7 +43,7 @@ def fit_or_evict(work: UnitOfWork, queue: Queue, count: int, size: int) -> Refus
         return None
     evictions = None if settings.overflow == "reject" else _choose_evictions(work, queue, count, size)
     if evictions is None:
-        over = settings.messages_max and queue.messages + count > settings.messages_max
+        over = queue.excess(count) > 0
         what, limit = ("messages_max", settings.messages_max) if over else ("bytes_max", settings.bytes_max)
         return Refused(QUEUE_FULL, limit, detail=what)
     for chunk, first, end in evictions:
@@ -54,7 +54,7 @@ def fit_or_evict(work: UnitOfWork, queue: Queue, count: int, size: int) -> Refus
 def _choose_evictions(work: UnitOfWork, queue: Queue, count: int, size: int) -> list[tuple[OpenChunk, int, int]] | None:
     """Choose the oldest ready messages to evict, as (chunk, first, end). Returns None if not enough can be evicted."""
     settings = queue.settings
-    excess = queue.messages + count - settings.messages_max if settings.messages_max else 0
+    excess = queue.excess(count)
     excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
     evictions: list[tuple[OpenChunk, int, int]] = []
     left = 0

@@ -61,6 +61,7 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
         ([queue("a", QueueSettings(messages_max=3), delayed=2, leased=1)], [("queue-full", "messages_max of 3")]),
         ([queue("a", QueueSettings(bytes_max=3), delayed=1, bytes=3)], [("queue-full", "bytes_max of 3")]),
         ([queue("a", QueueSettings(messages_max=3, overflow="drop_oldest"), delayed=3)], []),
+        ([queue("a", QueueSettings(messages_max=3, count_only_ready=True), delayed=3)], []),
     ],
 )
 async def test_queue_problems_are_found(queues: list[QueueInfo], value: list[tuple[str, str]]) -> None:

@@ -8,8 +8,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from kombu import Connection, Consumer, Exchange, Producer, Queue
 import trimaran.kombu  # noqa: F401 - it makes the transport known
 from tests.api.fake_client import Gateway
 from tests.api.test_https import Place, served
-from trimaran import Client, NotFound
+from trimaran import Client, Full, NotFound
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.client.names import sanitize_name
 from trimaran.cluster.replica.host import ReplicaSettings
@@ -420,3 +421,47 @@ def test_kombu_rejected_messages_do_not_use_up_max_length(scenario, dead_letters
         Producer(scenario.connection).publish(number, routing_key="q")
         queue.get().reject()
     assert (scenario.states("q"), len(scenario.states("dead"))) == ([], 3 if dead_letters else 0)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "kept"),
+    [({}, [3, 4]), ({"x-overflow": "reject-publish", "count_only_ready": True}, [2, 3])],
+    ids=["drop-head", "reject-publish"],
+)
+def test_kombu_max_length_counts_only_ready_messages(scenario, arguments, kept):
+    queue = Queue("q", max_length=2, queue_arguments=arguments)(scenario.connection.default_channel)
+    queue.declare()
+    publish = partial(Producer(scenario.connection).publish, routing_key="q")
+    for number in range(2):
+        publish(number)
+        assert queue.get().payload == number
+    publish("later", headers={"eta": (datetime.now(UTC) + timedelta(days=1)).isoformat()})
+    publish(2)
+    publish(3)
+    with pytest.raises(Full) if arguments else nullcontext():
+        publish(4)
+    assert [message.payload for message in iter(queue.get, None)] == kept
+
+
+@pytest.mark.parametrize("arguments", [{"x-overflow": "reject-publish"}, {"count_only_ready": False}])
+def test_kombu_max_length_can_bound_unacked_messages(scenario, arguments):
+    queue = Queue("q", max_length=1, queue_arguments=arguments)(scenario.connection.default_channel)
+    queue.declare()
+    Producer(scenario.connection).publish(0, routing_key="q")
+    queue.get()
+    with pytest.raises(Full):
+        Producer(scenario.connection).publish(1, routing_key="q")
+
+
+def test_kombu_max_length_counts_all_messages_at_level_9(monkeypatch, caplog):
+    monkeypatch.setitem(ReplicaSettings.__init__.__kwdefaults__, "level_max", 9)
+    warn_once.cache_clear()
+    with InMemoryCluster() as cluster, Connection(cluster.url.replace("http", "trimaran")) as connection:
+        Queue("q", expires=300, max_length=5)(connection.channel()).declare()
+        settings = cluster.queue("q").info()["settings"]
+    assert [settings[name] for name in ("messages_max", "count_only_ready", "delete_unused_after_ms")] == [
+        5,
+        0,
+        300_000,
+    ]
+    assert "also counts unacked messages" in caplog.text

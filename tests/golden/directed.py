@@ -112,7 +112,7 @@ def scripts() -> list[Script]:
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
-    cases += (_owners,)
+    cases += (_owners, _ready_limits)
     return [case().script for case in cases]
 
 
@@ -629,6 +629,17 @@ def _owners() -> Writer:
         log.do(Send("q", 1, [Run(1, Options(dedup_id="d"))], [], 5000))
     log.after(5000)
     log.do(topics.DeleteSubscription("t", "u"), topics.DeleteTopic("t"), queues.DeleteQueue("q"))
+    return log
+
+
+def _ready_limits() -> Writer:
+    log = Writer("limits that count only ready messages")
+    log.do(RaiseLevel(10))
+    for token, overflow in enumerate(("reject", "drop_oldest"), 1):
+        log.queue(overflow, messages_max=2, overflow=overflow, count_only_ready=True)
+        log.do(Send(overflow, 2), Receive(overflow, 2, MINUTE_MS, token), Send(overflow, 2), Send(overflow, 1))
+        log.after(2 * MINUTE_MS)
+        log.send(overflow)
     return log
 
 

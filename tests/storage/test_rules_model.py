@@ -11,6 +11,7 @@ from hashlib import sha256
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
+from msgspec.structs import replace
 
 from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.redrive import FILTERS, RATES
@@ -375,6 +376,12 @@ class AllRules(ModelComparison):
             operation, bodies = sending(queue, runs)
             self.add(1, Send(queue, operation.count, operation.runs, [], window_ms), bodies, more=more)
 
+    @rule(queue=st.sampled_from("ab"), limit=st.sampled_from([2, 4]), data=st.data())
+    def count_only_ready(self, queue: str, limit: int, data: st.DataObject) -> None:
+        if self.model.level >= 10:
+            chosen = replace(data.draw(SETTINGS[queue]), messages_max=limit, count_only_ready=True)
+            self.add(1, PutQueue(queue, chosen))
+
     @rule(pause_ms=PAUSES)
     def propose_later(self, pause_ms: int) -> None:
         self.propose(pause_ms)
@@ -429,6 +436,19 @@ def test_message_moved_in_between_two_sends_of_an_entry_gets_its_own_chunk() -> 
         b"after",
         b"last",
     ]
+    life.teardown()
+
+
+def test_count_only_ready_evicts_no_more_than_a_send_adds() -> None:
+    life = AllRules()
+    life.prepare()
+    life.add(1, PutQueue("a", QueueSettings(messages_max=2, overflow="drop_oldest", count_only_ready=True)))
+    for token in (1, 2):
+        life.add(1, Send("a", 2), [(b"", b"")] * 2)
+        life.add(1, Receive("a", 2, 0, token=token))
+    life.run_all_timers(MINUTE_MS, 4)
+    life.add(1, Send("a", 1), [(b"", b"")])
+    assert [message.message_id for message in life.model.queues["a"].messages] == [2, 3, 4, 5]
     life.teardown()
 
 

@@ -32,6 +32,9 @@ def queue_settings(arguments: Mapping[str, Any]) -> dict[str, Any]:
         elif name in ("x-max-length", "x-max-length-bytes") and value:
             settings["messages_max" if name == "x-max-length" else "bytes_max"] = int(value)
             settings["overflow"] = OVERFLOW.get(arguments.get("x-overflow", "drop-head"), "reject")
+            # With `reject-publish`, a program may rely on the limit to bound the unacked messages too.
+            if name == "x-max-length" and arguments.get("overflow", settings["overflow"]) != "reject":
+                settings["count_only_ready"] = True
         elif name == "x-delivery-limit" and int(value) < 1000:
             # `x-delivery-limit` counts only redeliveries, and -1 means unlimited.
             settings["attempts_max"] = max(int(value) + 1, 0)

@@ -30,6 +30,12 @@ NO_KEY = "-"
 LITERAL_KEY = "amqp-routing-key"
 """The attribute that repeats a routing key with `*` or `#`. No pattern matches only that key, but a filter does."""
 EXPIRY = "delete_unused_after"
+NEWER_SETTINGS = {
+    "count_only_ready": "In queues that are created before the cluster's upgrade is finished, `max_length` also counts "
+    "unacked messages.",
+    EXPIRY: "Queues with `expires` are not deleted when unused until the cluster's upgrade is finished.",
+}
+"""The settings that a cluster may not know yet, newest first, with the warning for their omission."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
@@ -110,15 +116,17 @@ class Topology(virtual.Channel):
         return queue_declare_ok_t(queue, ready, 0)
 
     def _create(self, queue: str, settings: dict[str, Any]) -> None:
-        """Create a queue. A cluster below level 8, or a node of an earlier release, gets it without its expiry."""
+        """Create a queue. A cluster at a lower level, or an older node, gets it without the newer settings."""
         try:
             LOOP.run(self._queue(queue).core.declare(**settings))
         except APIError as rejection:
-            if rejection.error_type != "upgrade-not-finished" and EXPIRY not in str(rejection.problem):
+            newer = [name for name in NEWER_SETTINGS if name in settings]
+            is_named = any(name in str(rejection.problem) for name in newer)
+            if not (is_named or (newer and rejection.error_type == "upgrade-not-finished")):
                 raise
-            lasting = {name: value for name, value in settings.items() if name != EXPIRY}
-            LOOP.run(self._queue(queue).core.declare(**lasting))
-            warn_once("Queues with `expires` are not deleted when unused until the cluster's upgrade is finished.")
+            del settings[newer[0]]
+            self._create(queue, settings)
+            warn_once(NEWER_SETTINGS[newer[0]])
         self._renewed_s[queue] = time.monotonic()
 
     def _renew(self, queue: str, expiry_s: float) -> None:
@@ -137,7 +145,7 @@ class Topology(virtual.Channel):
             if queue not in self._restorable or _EXITING.is_set():
                 raise
             try:
-                await self._queue(queue).core.declare(**self._restorable[queue])
+                await asyncio.to_thread(self._create, queue, self._restorable[queue])
             except AccessDenied:
                 log.warning("queue %s was deleted, and this access key cannot create it: waiting for it", queue)
                 await asyncio.sleep(MISSING_QUEUE_INTERVAL_S)

@@ -74,6 +74,7 @@ class Settings(TypedDict, total=False):
     tags: dict[str, str]
     delete_unused_after: Duration
     paused: bool
+    count_only_ready: bool
 
 
 class PushOptions(TypedDict, total=False):

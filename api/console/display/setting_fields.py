@@ -38,6 +38,7 @@ GROUPS = {
     "Size limits": {
         "body_bytes_max": "Maximum body size",
         "messages_max": "Maximum messages",
+        "count_only_ready": "Count only ready messages",
         "bytes_max": "Maximum total size",
         "overflow": "When full",
     },

@@ -167,7 +167,7 @@ def _full(queue: QueueInfo, held: int) -> str:
     settings = queue.settings
     if settings.overflow != "reject":
         return ""
-    if 0 < settings.messages_max <= held:
+    if 0 < settings.messages_max <= (queue.ready if settings.count_only_ready else held):
         return "messages_max"
     return "bytes_max" if 0 < settings.bytes_max <= queue.bytes else ""
 

@@ -153,7 +153,7 @@ def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue]
     if not operation.first and block.sizes:
         queue = queues[operation.steps[0].queue]
         if queue.settings.overflow == "reject" and not queue.has_capacity(1, block.sizes[0]):
-            setting = "messages_max" if queue.messages >= queue.settings.messages_max > 0 else "bytes_max"
+            setting = "messages_max" if queue.excess(1) > 0 else "bytes_max"
             return Refused(refusals.QUEUE_FULL, getattr(queue.settings, setting), detail=setting, queue=queue.name)
     if not work.shard.quotas:
         return None

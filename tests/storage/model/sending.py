@@ -106,12 +106,12 @@ class Sending:
             return Refused(refusals.QUEUE_FULL, settings.bytes_max, detail="bytes_max")
         if queue.has_capacity(count, size):
             return None
-        over = settings.messages_max and len(queue.messages) + count > settings.messages_max
+        over = queue.excess(count) > 0
         what, limit = ("messages_max", settings.messages_max) if over else ("bytes_max", settings.bytes_max)
         refused = Refused(refusals.QUEUE_FULL, limit, detail=what)
         if settings.overflow == "reject":
             return refused
-        excess = len(queue.messages) + count - settings.messages_max if settings.messages_max else 0
+        excess = queue.excess(count)
         excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
         leaving: list[Message] = []
         for message in queue.messages:

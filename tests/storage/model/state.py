@@ -161,9 +161,16 @@ class Queue:
     def oldest_ms(self) -> int:
         return min((each.ready_ms or each.sent_ms for each in self.messages if each.state == "ready"), default=0)
 
+    def excess(self, count: int) -> int:
+        limit = self.settings.messages_max
+        if not self.settings.count_only_ready:
+            return len(self.messages) + count - limit if limit else 0
+        ready = sum(message.state == "ready" for message in self.messages)
+        return min(count, ready + count - limit) if limit else 0
+
     def has_capacity(self, count: int, size: int) -> bool:
         settings = self.settings
-        too_many = settings.messages_max and len(self.messages) + count > settings.messages_max
+        too_many = self.excess(count) > 0
         return not too_many and not (settings.bytes_max and self.bytes + size > settings.bytes_max)
 
     @property

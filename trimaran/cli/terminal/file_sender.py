@@ -91,7 +91,7 @@ class FileSender:
                 + (f" ({others + 1:,} lines exceed it)" if others else "")
                 + ". Nothing was sent. Shorten the line, or raise that queue setting"
             )
-        held = info["backlog"] + info["delayed"] + info["dead"]
+        held = info["ready"] if settings.get("count_only_ready") else info["backlog"] + info["delayed"] + info["dead"]
         if 0 < settings["messages_max"] < held + self._count:
             print_stderr(
                 f"warning: the queue has space for {max(0, settings['messages_max'] - held):,} of {self._count:,} "
