@@ -235,3 +235,17 @@ async def test_outbox_relays_an_sqlite_database_in_memory(client):
             Outbox(application).send("orders", "sloop")
         assert await Relay(engine, client.url).drain() == 1
     engine.dispose()
+
+
+@only_postgres
+async def test_outbox_needs_only_the_privileges_that_the_manual_names(shop, client):
+    shop.sql("""
+        CREATE ROLE writer LOGIN; GRANT INSERT ON trimaran_outbox TO writer;
+        GRANT USAGE ON SEQUENCE trimaran_outbox_id_seq TO writer;
+        CREATE ROLE relay LOGIN; GRANT INSERT ON trimaran_outbox_claim TO relay;
+        GRANT SELECT, UPDATE, DELETE ON trimaran_outbox, trimaran_outbox_claim TO relay""")
+    engine = engine_for(shop.engine.url.set(username="writer"))
+    with engine.begin() as application:
+        Outbox(application).send("orders", "sloop")
+    engine.dispose()
+    assert await Relay(shop.engine.url.set(username="relay"), client.url).drain() == 1
