@@ -16,6 +16,7 @@ from tests.outbox.postgres import PgBouncer, Standby
 from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, running, started, until
 from tests.outbox.test_django import project
 from trimaran.cli.main import run
+from trimaran.client.nodes import Nodes
 from trimaran.outbox import DatabaseError, Relay, connection, store
 from trimaran.outbox.relay import open_database
 from trimaran.outbox.sqlalchemy import AsyncOutbox, Outbox, outbox_table
@@ -106,16 +107,18 @@ async def test_outbox_locked_row_delays_only_its_destination_and_is_sent_once(sh
     monkeypatch.setattr(connection, "LOCK_TIMEOUT_S", 600)
     await client.queue("mails").create()
     shop.send(["locked"])
+    request, paths = Nodes.request, []
+    monkeypatch.setattr(Nodes, "request", lambda *given, **more: paths.append(given[2]) or request(*given, **more))
     with shop.engine.connect() as operator:
         operator.execute(text("SELECT * FROM trimaran_outbox FOR UPDATE"))
         async with running(Relay(shop.url, client.url)):
             reported = "SELECT 1 FROM trimaran_outbox_claim WHERE error LIKE '%end the transaction%'"
             await until(lambda: shop.sql(reported), "the lock is reported")
-            await client.advance_time(3600)  # The cluster forgets the idempotency key.
             shop.send(["mail"], "mails")
             await shop.until_rows(1)
             operator.rollback()
             await shop.until_rows(0)
+    assert paths.count("/v1/queues/orders/messages") == 1, "a lock can outlast the idempotency key"
     assert (await bodies(client), await bodies(client, "mails")) == (["locked"], ["mail"])
 
 
