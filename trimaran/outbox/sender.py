@@ -205,7 +205,8 @@ class Sender:
             by_queue = _read_settings(settings) if self._has_workflows else {self._name: msgspec.Raw(settings)}
             for name, each in by_queue.items():
                 with suppress(Conflict):
-                    await self._nodes.request("PUT", f"/v1/queues/{quote(name, safe='')}", each, only_new=True)
+                    path = f"/v1/queues/{quote(name, safe='')}"
+                    await self._nodes.request("PUT", path, each, only_new=True, by_program=True)
             await self._post(rows, key)
         self._confirmed_key = key
 

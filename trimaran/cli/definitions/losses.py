@@ -37,12 +37,8 @@ def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter
     drops_expired = new["on_expiry"] == "drop" or may_be_full
     if stored and drops_expired and (new["retention_ms"] < old["retention_ms"] or changed.get("on_expiry") == "drop"):
         causes["older than the retention"] = min(stored, _count_older(client, queue, new["retention_ms"]))
-    if new["overflow"] == "drop_oldest" and changed.keys() & {
-        "overflow",
-        "messages_max",
-        "bytes_max",
-        "count_only_ready",
-    }:
+    is_limit_changed = changed.keys() & {"overflow", "messages_max", "bytes_max", "count_only_ready"}
+    if new["overflow"] == "drop_oldest" and is_limit_changed:
         excess = max(0, stored - new["messages_max"]) if new["messages_max"] else 0
         causes["above the limit, at the next send"] = stored if 0 < new["bytes_max"] < queue["bytes"] else excess
     if 0 < new["delete_unused_after_ms"] < (old["delete_unused_after_ms"] or float("inf")):
