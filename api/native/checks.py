@@ -26,6 +26,7 @@ from trimaran.api.native.quotas import QuotaIn, read_quota
 from trimaran.api.native.schedules import ScheduleIn, plan_out, read_schedule
 from trimaran.api.native.topics import SubscriptionIn, TopicIn, read_subscription, read_topic
 from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.push.endpoints import Endpoint
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -100,25 +101,17 @@ async def check_push_target(request: web.Request) -> web.Response:
     endpoint = await current_endpoint(request)
     current = _credentials(endpoint.url, endpoint.secret, endpoint.headers) if endpoint else {}
     given = _credentials(params.url, params.secret, params.headers or {})
-    # A comparison would let a read-only key guess a password or a token.
-    hidden = [
-        name
-        for name in given
-        if is_read_only and name in current and (name != "url" or b"@" in given[name] or b"?" in given[name])
-    ]
-    out = PushCheckOut(
-        [
-            name
-            for name in given
-            if name not in hidden and not (name in current and compare_digest(given[name], current[name]))
-        ]
-    )
     if is_read_only:
-        out.not_compared = hidden
-    elif endpoint and params.secret is not UNSET:
-        out.rotation_refused = (
-            len(earlier_secrets(endpoint, params.secret, SecretRotationIn().overlap_ms)) > OLD_SECRETS_MAX or UNSET
-        )
+        # A comparison would let the key guess a password, a token or a secret path. It may know the host.
+        moves = endpoint and params.url is not UNSET and Endpoint(params.url, "").origin != endpoint.origin
+        hidden = [name for name in given if name in current and not (moves and name == "url")]
+        return respond(request, PushCheckOut([name for name in given if name not in hidden], hidden))
+    out = PushCheckOut(
+        [name for name in given if name not in current or not compare_digest(given[name], current[name])]
+    )
+    if endpoint and params.secret is not UNSET:
+        earlier = earlier_secrets(endpoint, params.secret, SecretRotationIn().overlap_ms)
+        out.rotation_refused = len(earlier) > OLD_SECRETS_MAX or UNSET
     return respond(request, out)
 
 

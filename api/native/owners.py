@@ -20,7 +20,7 @@ from trimaran.storage.roles import is_pattern
 OWNER: Parameter = {
     "name": "Trimaran-Owner",
     "in": "header",
-    "description": "Marks a new resource and the changed settings as a running program's, so that definitions files "
+    "description": "Marks a new resource and the given settings as a running program's, so that definitions files "
     "neither export, reset nor prune them.",
     "schema": {"enum": ["program"]},
 }
@@ -44,7 +44,9 @@ class OwnerOut(msgspec.Struct):
     scope: Annotated[list[str], describe("The scope of the file that last applied it; empty if none has.")]
     file_settings: _FileSettings
     by_program: Annotated[bool, describe("Whether a program created it.")]
-    program_settings: Annotated[list[str], describe("The settings whose last change came from a program.")]
+    program_settings: Annotated[
+        list[str], describe("The settings that a program has given, and nobody has changed since.")
+    ]
 
 
 class OwnersOut(msgspec.Struct):

@@ -179,6 +179,7 @@ async def resume_queue(request: web.Request) -> web.Response:
 async def _change_settings(
     request: web.Request, name: str, given: dict[str, Any], expected: dict[str, Any]
 ) -> QueuePutOut:
+    by_program = is_from_program(request)
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
@@ -186,7 +187,9 @@ async def _change_settings(
         # Submit the change even if the settings already differ from the expected ones. The request may be a retry,
         # which only the rules can recognise by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)
-        put = PutQueue(name, settings, instead_of=before, by_program=is_from_program(request))
+        put = PutQueue(
+            name, settings, instead_of=before, by_program=by_program, declared=[*given] if by_program else []
+        )
         try:
             outcome = (await submit(request, put)).outcome
         except Problem as problem:

@@ -55,6 +55,8 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """Apply a changed `delay_ms` also to the messages that still wait for the former one."""
     by_program: bool = False
     """Whether a running program declares it (`storage.records.owners`)."""
+    declared: list[str] = []
+    """The settings that a program gives. They become its own even if they have these values already."""
 
     @property
     def is_valid(self) -> bool:
@@ -75,14 +77,14 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
             COUNT_ONLY_READY_LEVEL if any(each.count_only_ready for each in compared) else LEVEL_MIN,
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
             QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,
-            OWNERS_LEVEL if self.by_program else LEVEL_MIN,
+            OWNERS_LEVEL if self.by_program or self.declared else LEVEL_MIN,
             RETROACTIVE_DELAY_LEVEL if self.retroactive_delay else LEVEL_MIN,
             UNUSED_QUEUES_LEVEL if any(each.delete_unused_after_ms for each in compared) else LEVEL_MIN,
         )
 
     def without_optional_values(self) -> Self:
         """See `Returns`."""
-        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
+        return msgspec.structs.replace(self, by_program=False, declared=[]) if self.by_program else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:

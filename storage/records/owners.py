@@ -20,7 +20,7 @@ class ResourceOwner(msgspec.Struct, array_like=True, frozen=True):
     by_program: bool = False
     """Whether a program created the resource."""
     program_settings: list[str] = []
-    """The settings whose last change came from a program, and which do not have their default."""
+    """The settings that a program has given, unless they have their default or were changed otherwise since."""
 
 
 decode_owner = msgspec.msgpack.Decoder(ResourceOwner).decode

@@ -88,6 +88,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     stay = settings.dead_letter_queue is not None and dead_letters is None
     if queue is not None and queue.settings == settings:
         activity.touch(work, queue)
+        if operation.declared:
+            _record_owner(work, operation, settings)
         return QueuePut(created=False, changed=False, dead_letter_queue_missing=stay)
     if queue is not None and queue.settings.fifo != settings.fifo:
         return Refused(SETTING_FIXED, detail="fifo")
@@ -142,7 +144,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
 
 def _record_owner(work: UnitOfWork, put: PutQueue, old: QueueSettings | None) -> None:
     before = None if old is None else owners.of_queue(old)
-    owners.changed(work.state, f"queue:{put.queue}", before, owners.of_queue(put.settings), by_program=put.by_program)
+    after = owners.of_queue(put.settings)
+    owners.changed(work.state, f"queue:{put.queue}", before, after, put.declared, by_program=put.by_program)
 
 
 def _put_while_paused(work: UnitOfWork, operation: PutQueue) -> Outcome:

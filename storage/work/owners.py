@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import asdict, replace
 
@@ -57,14 +57,22 @@ def write(state: State, owner: ResourceOwner) -> None:
         state.put(keys.resource_owner_key(owner.resource), records.encode(owner))
 
 
-def changed(state: State, resource: str, old: Settings | None, new: Settings, *, by_program: bool) -> None:
+def changed(
+    state: State,
+    resource: str,
+    old: Settings | None,
+    new: Settings,
+    declared: Collection[str] = (),
+    *,
+    by_program: bool,
+) -> None:
     """Record a change of a resource's settings. `old` is None if the resource has just been created."""
     owner = read(state, resource)
     before = old or {}
     names = [
         name
         for name in sorted(new)
-        if (name in owner.program_settings if new[name] == before.get(name) else by_program)
+        if name in declared or (name in owner.program_settings if new[name] == before.get(name) else by_program)
     ]
     write(state, replace(owner, by_program=by_program if old is None else owner.by_program, program_settings=names))
 

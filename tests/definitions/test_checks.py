@@ -95,6 +95,7 @@ async def test_attributes_that_sqs_stores_pass_the_checks_of_a_file(operator):
             "body_bytes_max = 1",
             "exceeds",
         ),
+        ("[quotas.a]\ntopics = 1\n", "queues = [1]\n[queues.a]", "int"),
         ("[queues.a]\n", 'sqs.Polcy = "{}"', "Unknown Attribute Polcy"),
         ("[queues.a]\n", 'messages_max = "10,000"', "write only digits"),
         ("[topics.t]\nfifo = true\n", 'dedup_scope = "queue"', "dedup_scope"),
@@ -140,14 +141,23 @@ async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credentia
         '[schedules.s]\nqueue = "a"\nevery = "1h"\nmessage.body = ""\n'
     )
     await operator.apply(text)
+    await operator.send("a", 1)
     make_key(operator.node, "A" * 20, "secret", "admin")
     make_key(operator.node, "R" * 20, "secret", role)
     monkeypatch.setenv("TRIMARAN_KEY", f"{'R' * 20}:secret")
     index = operator.node.client.store.last_index
-    hidden = ["queues.a.push.headers.Authorization", "quotas.a", *["schedules.s"] * (role == "monitor")]
+    hidden = [
+        "queues.a.push.headers.Authorization",
+        "queues.a.push.url",
+        "quotas.a",
+        *["schedules", "schedules.s"] * (role == "monitor"),
+    ]
     for guess in ("hush", "other"):
-        assert (await operator.diff(text.replace("hush", guess), "--prune", "--json"))["not_compared"] == hidden
-    assert "+ url" in await operator.diff(text.replace("/hook", "/other"), code=5)
+        assert (await operator.diff(text.replace("hush", guess).replace("/hook", f"/{guess}"), "--prune", "--json"))[
+            "not_compared"
+        ] == hidden
+    assert "+ url" in await operator.diff(text.replace("127.0.0.1", "localhost"), code=5)
+    assert "! drops up to 1 message" in await operator.diff(text + '[queues.a]\nretention = "1m"', code=5)
     assert "2 to create" in await operator.diff(text + '[queues.b.push]\nurl = { env = "UNSET_URL" }', code=5)
     assert "4 to delete" in await operator.diff(
         text[text.index("[quotas") :].replace('"a"', '"b"') + "[queues.b]", "--prune", code=5

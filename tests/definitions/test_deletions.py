@@ -24,12 +24,13 @@ async def test_prune_counts_the_waiting_steps_of_unfinished_workflows(operator):
 
 
 async def test_prune_counts_workflows_that_the_key_cannot_see(operator, monkeypatch):
-    await operator.apply(BOTH)
+    await operator.apply(BOTH + "[queues.idle]")
     await operator.http("POST", "queues/publish/workflows/w", CHAIN)
     make_key(operator.node, "A" * 20, "secret", "admin")
-    make_key(operator.node, "M" * 20, "secret", "manager", "publish*")
+    make_key(operator.node, "M" * 20, "secret", "manager", "publish*", "idle")
     monkeypatch.setenv("TRIMARAN_KEY", f"{'M' * 20}:secret")
     assert "! deletes 1 unfinished workflow" in await operator.apply("[queues.publish-2]", "--prune", code=2)
+    assert "! may block 1 workflow" in await operator.apply("[queues.publish]", "--prune", code=2)
 
 
 async def test_prune_keeps_a_queue_whose_workflow_began_during_confirmation(operator, monkeypatch):
@@ -59,6 +60,8 @@ async def test_prune_asks_before_it_deletes_an_empty_queue_with_a_consumer(opera
     ("rest", "error"),
     [
         ("[queues.a]\n[topics.t.subscriptions.s]\nqueue = 'a'", "! stops the requests to its endpoint"),
+        ("[queues.a]\n{push}\n[queues.b]\n[topics.t.subscriptions.s]\nqueue = 'b'", "! stops its messages"),
+        ("[queues.a]\n{push}\n[topics.t.subscriptions.s]\nqueue = 'a'\npattern = 'x'", None),
         ("[queues.a]\n{push}\n[topics.t]", "! stops its messages to the queue a"),
         ("[queues.a]\n{push}\n[topics.t.subscriptions.renamed]\nqueue = 'a'", None),
     ],

@@ -9,11 +9,13 @@ from hypothesis import strategies as st
 from tests.api.keys import make_key
 from tests.aws.callers import Caller
 from tests.storage.harness import at_level
+from trimaran import AsyncClient
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.tasks import App
+from trimaran.tasks.retries import allow_attempts
 
 SHOP = 'scope = ["shop-*"]\n[topics.shop-events]\nfifo = true\ntags.team = "shop"\n'
 BILLING = 'scope = ["billing-*"]\n[queues.billing-in]\n'
@@ -93,6 +95,7 @@ async def test_subscription_moves_from_the_file_of_its_topic_to_that_of_its_queu
     for text in (BILLING, SHOP + SUBSCRIPTION, BILLING + SUBSCRIPTION, SHOP + SUBSCRIPTION, SHOP):
         await operator.apply(text, "--prune")
     assert await subscriptions(operator) == ["billing"]
+    assert "1 to delete" in await operator.apply(BILLING, "--prune", "--yes")
 
 
 async def test_teams_that_subscribe_to_each_other_fill_an_empty_cluster(operator):
@@ -116,7 +119,10 @@ async def test_resource_of_another_file_is_not_pruned_and_changes_only_after_con
     await operator.apply('scope = "*-audit"\n[queues.shop-audit]\nlease = "1m"')
     assert "kept for programs or other files: queues.shop-audit" in await operator.apply(SHOP, "--prune")
     assert "! belongs to the file with the scope *-audit" in await operator.apply(SHOP + "[queues.shop-audit]", code=2)
-    await operator.apply(SHOP + '[queues.shop-audit]\nlease = "1m"')
+    for text in (await operator.export(), SHOP + '[queues.shop-audit]\nlease = "1m"'):
+        assert "--take-over: queues.shop-audit" in await operator.apply(text)
+        assert "No changes." in await operator.apply(SHOP, "--prune")
+    await operator.apply(text, "--take-over")
     assert "1 to delete" in await operator.apply(SHOP.replace('"]', '", "cart-*"]'), "--prune")
 
 
@@ -151,6 +157,29 @@ async def test_settings_of_programs_outlast_a_file_that_omits_them(operator):
     assert (await operator.http("GET", "topics/t"))["labels"] == {"tag:k": "="}
     assert await operator.export() == text
     assert "- concurrency_max = 1" in await operator.apply(text.replace("lease", "concurrency_max = 0\nlease"))
+
+
+async def test_setting_that_a_file_and_a_worker_both_give_outlasts_its_line(operator):
+    await operator.apply(text := "\n[queues.a]\nconcurrency_max = 1\n")
+    await declare(operator, "a", concurrency_max=1)
+    assert await operator.export() == text
+    assert "No changes." in await operator.apply("[queues.a]")
+
+
+async def test_file_still_owns_an_attempts_max_that_a_worker_has_raised(operator):
+    await operator.apply(text := "\n[queues.a]\nattempts_max = 3\n")
+    async with AsyncClient(f"http://127.0.0.1:{operator.node.port}") as client:
+        await allow_attempts(client.queue("a"), 10, {})
+    assert await operator.export() == text
+    assert "- attempts_max = 3" in await operator.apply("[queues.a]")
+
+
+async def test_own_labels_of_a_program_block_no_change_of_a_file(operator):
+    for path, body in (("topics/t", {"labels": {"team": "x", "tag:k": "="}}), ("queues/a", {"sqs": {"Mine": "x"}})):
+        await operator.node.http.put(f"/v1/{path}", json=body, headers={"Trimaran-Owner": "program"})
+    assert "2 to update" in await operator.apply('topics.t.tags.a = "b"\nqueues.a.fair = true')
+    assert "queues.a.sqs.Mine, topics.t.sns.team, topics.t.tags.k" in operator.err
+    assert (await operator.http("GET", "topics/t"))["labels"] == {"team": "x", "tag:k": "=", "tag:a": "=b"}
 
 
 async def test_export_omits_a_pause_that_no_file_has_asked_for(operator):

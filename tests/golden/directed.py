@@ -621,6 +621,8 @@ def _owners() -> Writer:
     log.do(RaiseLevel(10))
     log.do(queues.PutQueue("q", QueueSettings(attempts_max=5, tags={"a": "1"}), by_program=True))
     log.do(queues.PutQueue("q", QueueSettings(attempts_max=6, tags={"a": "1", "b": ""})))
+    for settings in (QueueSettings(attempts_max=6), QueueSettings(attempts_max=6)):
+        log.do(queues.PutQueue("q", settings, by_program=True, declared=["attempts_max", "fair"]))
     log.do(topics.PutTopic("t"), topics.PutTopic("t", labels={"k": "v"}, by_program=True))
     log.do(*(topics.PutSubscription("t", name, "q", "a.*", by_program=True) for name in "su"))
     for resource in ("queue:q", "push:q", "topic:t", "schedule:x", "subscription:t:s", "subscription:t:x", "quota:q"):

@@ -47,6 +47,11 @@ class Owners(ModelComparison):
     def put_queue(self, chosen, only_new, by_program):
         self.add(1, PutQueue("a", chosen, only_new, by_program=by_program))
 
+    @rule(chosen=SETTINGS, declared=st.lists(st.sampled_from(["attempts_max", "backoff", "tags", "other"])))
+    def declare_existing_settings(self, chosen, declared):
+        self.add(1, PutQueue("a", chosen))
+        self.add(1, PutQueue("a", chosen, by_program=True, declared=declared))
+
     @rule(labels=st.dictionaries(st.sampled_from("kl"), st.sampled_from(["", "v", "w"])), by_program=st.booleans())
     def put_topic(self, labels, by_program):
         self.add(1, PutTopic("t", labels=labels, by_program=by_program))

@@ -134,7 +134,7 @@ class Topology(virtual.Channel):
         now_s = time.monotonic()
         renewed_s = self._renewed_s.get(queue)
         if renewed_s is None or now_s - renewed_s >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
-            LOOP.run(self._queue(queue).core.declare(delete_unused_after=expiry_s))
+            self._queue(queue).create(delete_unused_after=expiry_s)
             self._renewed_s[queue] = now_s
 
     async def _declare_again(self, queue: str) -> None:

@@ -223,7 +223,7 @@ async def test_control_request_fails_immediately_when_the_replica_disconnects(
     [
         (Send("q", 1, [Run(1, Options(dedup_id="d"))]), {"dedup_window_ms": 1}, encode_block([(b"body", b"")])),
         (Receive("q", 2, 1000, 1), {"bytes_max": 1, "one_per_group": True}, b""),
-        (PutQueue("q", QueueSettings()), {"by_program": True}, b""),
+        (PutQueue("q", QueueSettings()), {"by_program": True, "declared": ["fair"]}, b""),
         (PutTopic("t"), {"by_program": True}, b""),
         (PutSubscription("t", "s", "q"), {"by_program": True}, b""),
     ],

@@ -10,6 +10,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.owners import SetOwner
+from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records.owners import ResourceOwner
 
@@ -77,6 +78,8 @@ class Owners:
             changed = {field for field, value in settings.items() if value != before.get(name, {}).get(field)}
             owned = set(self.known[name].program_settings) & settings.keys()
             owned = owned | changed if by_program else owned - changed
+            if isinstance(operation, PutQueue) and name == f"queue:{operation.queue}":
+                owned |= settings.keys() & operation.declared
             self.known[name] = msgspec.structs.replace(self.known[name], program_settings=sorted(owned))
 
     def listed(self) -> list[ResourceOwner]:

@@ -97,6 +97,9 @@ def apply(
     *,
     prune: Prune = False,
     skip_missing: SkipMissing = False,
+    take_over: Annotated[
+        bool, Parameter(help="Become the owner of the file's resources that another file owns.")
+    ] = False,
     yes: Yes = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
@@ -110,7 +113,7 @@ def apply(
     """
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
-        plan = Plan(client, definitions, prune=prune, skip_missing=skip_missing)
+        plan = Plan(client, definitions, prune=prune, skip_missing=skip_missing, take_over=take_over)
         print_plan(plan, json=json)
         sys.stdout.flush()
         if plan.consequences:

@@ -54,19 +54,23 @@ def unfinished_workflows(client: Client, queue: str, statuses: Collection[str] =
     return Workflows(visible, omitted)
 
 
-def workflows_with_steps(client: Client, remaining: Collection[str]) -> Counter[str]:
-    """Count, for each queue, the running workflows of the `remaining` queues that have steps in it."""
+def workflows_with_steps(client: Client, remaining: Collection[str]) -> Counter[str | None]:
+    """Count, for each queue, the running workflows of the `remaining` queues that have steps in it.
+
+    The key None counts the workflows whose queues the access key cannot see.
+    """
     read = partial(unfinished_workflows, client, statuses=["running"])
     found = Progress("queues checked for workflows", len(remaining)).run(read, remaining)
-    return Counter(name for each in found for workflow in each.visible.values() for name in workflow["queues"])
+    names = (name for each in found for workflow in each.visible.values() for name in workflow["queues"])
+    return Counter[str | None](names) + Counter[str | None]({None: sum(each.omitted for each in found)})
 
 
-def waiting_receives(client: Client, queue: str) -> int:
-    """Count the long polls and stream subscriptions of a queue; 0 if the access key may not see them."""
+def waiting_receives(client: Client, queue: str) -> int | None:
+    """Count the long polls and stream subscriptions of a queue; None if the key or the cluster cannot tell."""
     try:
         found = client.request("GET", path_of("queue", queue, "waiting"), returns=WaitingOut)
     except Refused as refused:
         if refused.status != 403 and not is_unsupported(refused):
             raise
-        return 0
+        return None
     return found["more"] + sum(each["receives"] for each in found["waiting"])

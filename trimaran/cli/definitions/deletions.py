@@ -27,7 +27,8 @@ class Deletions:
         for resource, fields in final.items():
             if resource.kind == "subscription":
                 self._subscriptions[fields["queue"]].append(resource)
-        self._workflows = Counter[str]()
+        self._workflows = Counter[str | None]()
+        self.not_compared: list[str] = []
 
     def plan(self, deleted: Collection[Resource]) -> list[Change]:
         """Return a change for each resource. Raises `CommandError`."""
@@ -45,14 +46,21 @@ class Deletions:
             if "delete_unused_after_ms" in self._final.get(Resource("queue", resource.name), {}):
                 change.loss = loss_without_target(self._state.queues[resource.name])
         elif resource.kind == "subscription":
-            queue = self._state.definitions[resource]["queue"]
-            is_renamed = any(
-                each.name == resource.name and each not in self._state.definitions
-                for each in self._subscriptions[queue]
-            )
-            if not is_renamed and (queue not in self._state.queues or Resource("queue", queue) in self._final):
-                change.disruptions.append(f"stops its messages to the queue {queue}, which stays")
+            change.disruptions += self.cut_off_subscriber(resource)
         return change
+
+    def cut_off_subscriber(self, resource: Resource) -> list[str]:
+        """Return the disruption, if any, of deleting a subscription or giving it another queue."""
+        current = self._state.definitions
+        queue = current[resource]["queue"]
+        is_replaced = any(
+            each.name == resource.name and (each == resource or current.get(each, {}).get("queue") != queue)
+            for each in self._subscriptions[queue]
+        )
+        stays = (
+            Resource("queue", queue) in self._final if queue in self._state.queues else queue in self._state.subscribed
+        )
+        return [f"stops its messages to the queue {queue}, which stays"] if stays and not is_replaced else []
 
     def _of_queue(self, resource: Resource) -> Change:
         name = resource.name
@@ -60,9 +68,13 @@ class Deletions:
         workflows = unfinished_workflows(self._client, name)
         request = Request("DELETE", suffix=f"?last_id={queue['last_id']}")
         change = Change("delete", resource, [request], [], loss_by_deletion(queue, workflows), workflows=workflows)
-        if count := self._workflows[name]:
-            change.disruptions.append(f"may block {counted(count, 'workflow')} of other queues, with steps in this one")
-        if count := waiting_receives(self._client, name):
-            change.disruptions.append(f"cuts off its consumers, which have {counted(count, 'waiting receive')}")
+        if count := self._workflows[name] + self._workflows[None]:
+            change.disruptions.append(
+                f"may block {counted(count, 'workflow')} of other queues, if they have steps here"
+            )
+        if (waiting := waiting_receives(self._client, name)) is None:
+            self.not_compared.append(f"the consumers of {dotted(resource.table)}")
+        elif waiting:
+            change.disruptions.append(f"cuts off its consumers, which have {counted(waiting, 'waiting receive')}")
         change.disruptions += [f"cuts off [{dotted(each.table)}]" for each in self._subscriptions[name]]
         return change

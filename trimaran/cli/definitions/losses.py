@@ -9,7 +9,7 @@ from trimaran.api.responses import PageOut, QueueOut
 from trimaran.cli.definitions.changes import Loss
 from trimaran.cli.definitions.consumers import Workflows
 from trimaran.cli.definitions.resources import Fields
-from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.client import Client, Refused, path_of
 
 
 def loss_by_deletion(queue: QueueOut, workflows: Workflows) -> Loss | None:
@@ -36,7 +36,12 @@ def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter
     may_be_full = dead_letter_queue is None or dead_letter_queue.keys() & {"messages_max", "bytes_max"}
     drops_expired = new["on_expiry"] == "drop" or may_be_full
     if stored and drops_expired and (new["retention_ms"] < old["retention_ms"] or changed.get("on_expiry") == "drop"):
-        causes["older than the retention"] = min(stored, _count_older(client, queue, new["retention_ms"]))
+        try:
+            causes["older than the retention"] = min(stored, _count_older(client, queue, new["retention_ms"]))
+        except Refused as refused:
+            if refused.status != 403:
+                raise
+            causes["of an age that this access key cannot read"] = stored
     is_limit_changed = changed.keys() & {"overflow", "messages_max", "bytes_max", "count_only_ready"}
     if new["overflow"] == "drop_oldest" and is_limit_changed:
         excess = max(0, stored - new["messages_max"]) if new["messages_max"] else 0

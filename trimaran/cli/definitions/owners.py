@@ -12,6 +12,7 @@ from trimaran.api.responses import OwnerOut
 from trimaran.cli.definitions.resources import Fields, Kind
 from trimaran.cli.definitions.topics import fields_of_labels, labels_of
 from trimaran.storage.limits import OWNER_PATTERNS_MAX
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
 
 _MAPS = ("tags", "sqs")
 
@@ -28,7 +29,11 @@ class Owner(NamedTuple):
     def of(cls, listed: OwnerOut) -> Owner:
         """Convert an entry of the API's list."""
         file_settings = frozenset(listed["file_settings"])
-        return cls(tuple(listed["scope"]), file_settings, listed["by_program"], frozenset(listed["program_settings"]))
+        program_settings = frozenset(listed["program_settings"])
+        # A worker that raises attempts_max keeps the queue's own value in a tag, and definitions have that value.
+        if f"tags.{DEFAULT_ATTEMPTS_TAG}" in program_settings and not listed["by_program"]:
+            program_settings -= {"attempts_max"}
+        return cls(tuple(listed["scope"]), file_settings, listed["by_program"], program_settings)
 
     @property
     def is_program(self) -> bool:

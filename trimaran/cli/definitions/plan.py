@@ -18,7 +18,7 @@ from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, Resource, definition, references
 from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
-from trimaran.cli.definitions.topics import topic_request
+from trimaran.cli.definitions.topics import is_tag, topic_request
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import UsageError
@@ -39,7 +39,14 @@ class Plan:
     """
 
     def __init__(
-        self, client: Client, file: DefinitionsFile, *, prune: bool, skip_missing: bool = False, read_only: bool = False
+        self,
+        client: Client,
+        file: DefinitionsFile,
+        *,
+        prune: bool,
+        skip_missing: bool = False,
+        take_over: bool = False,
+        read_only: bool = False,
     ) -> None:
         """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`.
 
@@ -50,6 +57,7 @@ class Plan:
             raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
         self._client = client
         self._check_path = "/check?read_only=true" if read_only else "/check"
+        self._take_over = take_over
         self.file = file
         state = self.state = ClusterState(client)
         scope = self._scope = Scope(state, file.scope)
@@ -63,11 +71,16 @@ class Plan:
         self.final |= {each: self._wanted(each) for each in self.defined}
         results = Progress("definitions checked", len(self.defined)).run(self._try_planning, self.defined)
         file.reject([*(each for each in results if isinstance(each, InvalidError)), *self._conflicts(deleted)])
+        file.reject(list(excesses(state, self.final)))
         changes = [each for each in results if isinstance(each, Change)]
+        deletions = Deletions(client, state, self.final)
         for change in changes:
             if (owner := state.owner(change.resource)).is_other_file(file.scope):
                 change.disruptions.append(f"belongs to the file with the scope {', '.join(owner.scope)}")
-        changes += Deletions(client, state, self.final).plan(deleted)
+            if (change.action, change.resource.kind) == ("update", "subscription"):
+                change.disruptions += deletions.cut_off_subscriber(change.resource)
+        changes += deletions.plan(deleted)
+        self.not_compared += deletions.not_compared + (["schedules"] if prune and "schedule" in state.hidden else [])
         self.changes = sorted(changes, key=lambda change: change.resource.position)
 
     @property
@@ -84,18 +97,28 @@ class Plan:
         emptied = ["deletes everything that the file owns"] if self.changes and not self.file.resources else []
         return dropped + disrupted + emptied
 
+    @property
+    def shared(self) -> set[Resource]:
+        """The file's resources that stay with another file. A subscription moves to the file of its queue."""
+        found = set()
+        for resource, fields in () if self._take_over else self.defined.items():
+            owner = self.state.owner(resource)
+            queue = fields.get("queue") if resource.kind == "subscription" and self.file.scope != ["*"] else None
+            moves = queue and self._scope.covers(queue) and not matcher(owner.scope)(queue)
+            if owner.is_other_file(self.file.scope) and not moves:
+                found.add(resource)
+        return found
+
     def new_owners(self) -> dict[Resource, Owner]:
         """Return the records that are to be written for the file's resources. Quotas have none."""
         scope = recorded_scope(self.file.scope)
         found = {}
-        for resource, fields in self.defined.items() if self.state.has_owners else ():
+        for resource in self.defined.keys() - self.shared if self.state.has_owners else ():
             old = self.state.owner(resource)
             kept_pause = old.file_settings & {"paused"} & self.final[resource].keys()
-            new = old._replace(scope=scope, file_settings=kept_pause.union(settings_of(resource.kind, fields)))
-            # If two files define a subscription, the one of its queue keeps it.
-            queue = fields.get("queue") if resource.kind == "subscription" and old.is_other_file(scope) else None
-            yields = queue and matcher(old.scope)(queue) and not self._scope.covers(queue)
-            if new != old and resource.kind != "quota" and not yields:
+            given = settings_of(resource.kind, self.defined[resource])
+            new = old._replace(scope=scope, file_settings=kept_pause.union(given))
+            if new != old and resource.kind != "quota":
                 found[resource] = new
         return found
 
@@ -129,7 +152,6 @@ class Plan:
             or not (state.owner(resource).is_program and references(fields).get("queue") in deleted)
         }
         yield from conflicts(state.definitions, final, state.subscribed - state.queues.keys(), self._scope.covers)
-        yield from excesses(state, self.final)
         for resource in self.defined.keys() & state.definitions.keys():
             if resource.kind == "subscription" and self._takes_subscription(resource):
                 queue = state.definitions[resource]["queue"]
@@ -154,7 +176,7 @@ class Plan:
         if old is not None and not changed_fields(old, new):
             return None
         body = topic_request(old or {}, new) if resource.kind == "topic" else new
-        response = self._check(resource, body)
+        response = self._check(resource, self._without_program_attributes(resource, body))
         if resource.kind in self.state.hidden:
             self.not_compared.append(dotted(resource.table))
             return None
@@ -181,6 +203,15 @@ class Plan:
         dead_letter_queue = self.final.get(Resource("queue", new["dead_letter_queue"] or ""))
         loss = loss_by_update(self._client, queue, changed, dead_letter_queue)
         return Change("update", resource, [request], lines, loss)
+
+    def _without_program_attributes(self, resource: Resource, body: Fields) -> Fields:
+        """Remove the kept attributes of programs from a request. Only those of a file must be known to SQS or SNS."""
+        field = "labels" if resource.kind == "topic" else "sqs"
+        given = settings_of(resource.kind, self.defined[resource])
+        kept = self.state.owner(resource).program_settings - given.keys()
+        members = body.get(field, {})
+        checked = {name: text for name, text in members.items() if f"{field}.{name}" not in kept or is_tag(name)}
+        return body | {field: checked} if members else body
 
     def _check_target(self, resource: Resource, body: Fields) -> Fields:
         response = self._check(resource, body)

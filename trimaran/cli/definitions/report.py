@@ -9,6 +9,7 @@ from trimaran.cli.definitions.owners import settings_of
 from trimaran.cli.definitions.plan import Plan
 from trimaran.cli.definitions.push import has_placeholder, unset_variables
 from trimaran.cli.definitions.resources import Resource
+from trimaran.cli.definitions.topics import is_tag
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.output import print_json, print_line, print_stderr
 
@@ -29,6 +30,7 @@ def print_plan(plan: Plan, *, json: bool) -> None:
     _note("Not in the file, and kept without --prune", _tables(plan.extra))
     _note("Not in the file, and kept for programs or other files", _tables(plan.foreign))
     _note("Not in the file, and kept because programs have set them", _program_settings(plan))
+    _note("Owned by another file, which can prune them. Move them here with --take-over", _tables(plan.shared))
     _note("Skipped until their topics and queues exist", _tables(plan.skipped))
     _note("Not compared, because this access key cannot read them", plan.not_compared)
     _note("Paused, which only paused = false ends", _tables(paused))
@@ -49,12 +51,19 @@ def _tables(resources: Iterable[Resource]) -> list[str]:
 
 def _program_settings(plan: Plan) -> list[str]:
     return [
-        dotted((*resource.table, *name.removesuffix("_ms").split(".", 1)))
+        dotted((*resource.table, *_key_of(name)))
         for resource, fields in plan.defined.items()
         if (names := plan.state.owner(resource).program_settings)
         for name in names
         & settings_of(resource.kind, plan.final[resource]).keys() - settings_of(resource.kind, fields).keys()
     ]
+
+
+def _key_of(setting: str) -> list[str]:
+    field, dot, member = setting.partition(".")
+    if field == "labels":
+        return ["tags", member.partition(":")[2]] if is_tag(member) else ["sns", member]
+    return [field, member] if dot else [field.removesuffix("_ms")]
 
 
 def _print_as_text(plan: Plan) -> None:

@@ -9,7 +9,6 @@ from trimaran.cli.definitions.owners import fields_of, settings_of
 from trimaran.cli.definitions.resources import Fields, Resource, definition
 from trimaran.cli.definitions.state import SNS_QUEUES, ClusterState
 from trimaran.storage.roles import matcher
-from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
 
 _HIDDEN = {"quota": "quotas, which need an admin key", "schedule": "schedules, which need a viewer key"}
 
@@ -80,8 +79,5 @@ class Scope:
             return fields
         owner = self._state.owner(resource)
         omitted = {*owner.program_settings, "paused"} - owner.file_settings
-        # A worker that raises attempts_max keeps the queue's own value, which is the one in `fields`.
-        if f"tags.{DEFAULT_ATTEMPTS_TAG}" in omitted and not owner.by_program:
-            omitted.discard("attempts_max")
         settings = settings_of(resource.kind, fields)
         return definition(resource.kind, fields_of({name: settings[name] for name in settings if name not in omitted}))

@@ -15,6 +15,7 @@ from trimaran.cli.definitions.push import exported_target
 from trimaran.cli.definitions.resources import Fields, Kind, Resource, definition, references
 from trimaran.cli.definitions.topics import fields_of_labels
 from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.output import CommandError
 from trimaran.storage.subscription_queues import is_subscription_queue
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 from trimaran.tasks.schedules import periodic_task
@@ -44,7 +45,10 @@ class ClusterState:
         """The kinds of resource that the access key may not list."""
         self.quota_usage: dict[Resource, Fields] = {}
         self._add_queues()
-        self._add_push_targets()
+        with self._unless_forbidden("push"):
+            self._add_push_targets()
+        if "push" in self.hidden:
+            raise CommandError("this node's release needs a manager key for this: use one, or upgrade the nodes")
         self._add_topics()
         with self._unless_forbidden("schedule"):
             self._add_schedules()

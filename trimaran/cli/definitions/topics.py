@@ -10,14 +10,19 @@ from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 _TAG = "tag:"
 
 
+def is_tag(label: str) -> bool:
+    """Whether a label holds a tag, and not an attribute."""
+    return label.startswith(_TAG)
+
+
 def fields_of_labels(labels: Mapping[str, str]) -> Fields:
     """Return the fields that a topic's labels stand for. An empty label is absent."""
-    attributes = {name: text for name, text in labels.items() if text and not name.startswith(_TAG)}
+    attributes = {name: text for name, text in labels.items() if text and not is_tag(name)}
     if is_by_group := attributes.get(SCOPE_LABEL) == GROUP_SCOPE:
         del attributes[SCOPE_LABEL]
     return {
         "dedup_scope": "group" if is_by_group else "topic",
-        "tags": {name.removeprefix(_TAG): text[1:] for name, text in labels.items() if name.startswith(_TAG)},
+        "tags": {name.removeprefix(_TAG): text[1:] for name, text in labels.items() if is_tag(name)},
         "sns": attributes,
     }
 
