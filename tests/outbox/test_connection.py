@@ -5,17 +5,18 @@ import json
 import os
 import signal
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import psycopg
 import pytest
-from sqlalchemy import MetaData, StaticPool, create_engine, event, make_url, text
+from sqlalchemy import MetaData, NullPool, StaticPool, create_engine, event, make_url, text
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from tests.outbox.postgres import PgBouncer, Standby
 from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, running, started, until
 from tests.outbox.test_django import project
 from trimaran.cli.main import run
+from trimaran.cli.outbox import _count_rows
 from trimaran.client.nodes import Nodes
 from trimaran.outbox import DatabaseError, Relay, connection, store
 from trimaran.outbox.relay import open_database
@@ -123,6 +124,50 @@ async def test_outbox_locked_row_delays_only_its_destination_and_is_sent_once(sh
 
 
 @only_postgres
+@pytest.mark.parametrize("sql", ["SELECT 1", "SELECT 1 / 0"])
+def test_outbox_returns_no_connection_to_an_external_pool_in_autocommit_mode(shop, sql):
+    class Lent(psycopg.Connection):
+        def close(self):
+            """Return to the pool, which resets nothing."""
+
+    lent = Lent.connect(shop.url)
+    database = open_database(create_engine("postgresql+psycopg://", creator=lambda: lent, poolclass=NullPool))
+    with suppress(DatabaseError):
+        database.execute(sql, {})
+    was_autocommit = lent.autocommit
+    database.close()
+    assert (was_autocommit, lent.autocommit) == (sql == "SELECT 1", False)
+    psycopg.Connection.close(lent)
+
+
+@only_postgres
+@pytest.mark.parametrize("hook", ["connect", "begin", "before_cursor_execute"])
+def test_outbox_runs_hooks_that_an_engine_gets_later(shop, hook):
+    engine = engine_for(shop.url)
+    database = open_database(engine)
+
+    def set_path(connection, *_):
+        getattr(connection, "connection", connection).cursor().execute("SET search_path = tenant; COMMIT")
+
+    event.listen(engine, hook, set_path)
+    assert list(*database.execute("SHOW search_path", {})) == ["tenant"]
+    database.close()
+
+
+@only_postgres
+def test_outbox_connects_to_a_url_while_a_deferrable_reader_would_wait(shop):
+    with shop.engine.connect().execution_options(isolation_level="SERIALIZABLE") as writer:
+        Outbox(writer).send("orders", "sloop")
+        shop.sql(f"ALTER DATABASE {shop.engine.url.database} SET default_transaction_deferrable = on")
+        with psycopg.connect(shop.url, autocommit=True) as other:
+            for name, value in (DEFAULTS | {"statement_timeout": "5s"}).items():
+                other.execute(f"ALTER DATABASE {shop.engine.url.database} SET {name} = '{value}'")
+        database = open_database(shop.url)
+        assert list(*database.execute("SELECT 1", {})) == [1]
+        database.close()
+
+
+@only_postgres
 async def test_outbox_relay_needs_no_connection_of_the_engines_pool_but_runs_its_hooks(shop, client):
     shop.send(["sloop"])
     engine = engine_for("postgresql://nobody@127.0.0.1:1/nothing", pool_size=1, max_overflow=0, pool_timeout=0)
@@ -162,6 +207,15 @@ async def relay_by_name(shop, client, servers):
     event.listen(engine, "do_connect", lambda *_: psycopg.connect(servers[-1].url(shop.engine.url.database)))
     async with running(Relay(engine, client.url)) as relay:
         yield relay
+
+
+@only_postgres
+async def test_outbox_status_takes_no_replica_for_a_database_without_a_relay(shop, postgres, tmp_path):
+    shop.send(["sloop"])
+    with Standby(tmp_path, postgres) as replica:
+        for url, rows in ((shop.url, 1), (replica.url(shop.engine.url.database), 0)):
+            async with store.Store(open_database(url, read_only=True)) as opened:
+                assert (len(await opened.backlogs()), await _count_rows(opened)) == (1, {"rows": rows, "error": None})
 
 
 @only_postgres

@@ -369,16 +369,25 @@ async def test_workflow_continues_and_keeps_its_results_after_a_task_is_renamed(
     def inspect(boats: list[Boat | TaskFailed]) -> bool:
         return boats == [boat, boat]
 
+    @app.task
+    def day() -> date:
+        return boat.launched
+
+    @app.task
+    def compare(both: tuple[date, Boat] | None) -> bool:
+        return list(both) == [boat.launched, boat]
+
     async with InMemoryCluster(app, worker=False) as client:
+        by_position = await app.group([day, build]).then(compare.using(delay=60)).aenqueue()
         finished = await app.group([t.add.bind(3, 4), pair, build]).aenqueue()
         hinted = await app.group([build, build]).then(inspect.using(delay=60)).aenqueue()
         plain = await app.chain(t.add.bind(3, 4), t.same.using(delay=60)).aenqueue()
         await client.run_until_idle()
-        for name in ("add", "pair", "build"):
+        for name in ("add", "pair", "build", "day"):
             del app.tasks[name]
         await client.advance_time(60)
         await client.run_until_idle()
-        assert (await hinted.result(0), await plain.result(0)) == (True, 7)
+        assert (await hinted.result(0), await by_position.result(0), await plain.result(0)) == (True, True, 7)
         assert await finished.result(0) == [7, (1, b"a"), {"launched": "2030-01-01"}]
         app.task(name="build")(build.function)
         assert (await finished.result(0))[2] == boat

@@ -146,7 +146,8 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
 
 async def _count_rows(store: Store) -> dict[str, Any]:
     try:
-        return {"rows": sum(each.waiting + each.parked for each in await store.backlogs()), "error": None}
+        backlogs = [] if await store.is_standby() else await store.backlogs()
+        return {"rows": sum(each.waiting + each.parked for each in backlogs), "error": None}
     except NoOutbox:
         return {"rows": 0, "error": None}
     except DatabaseError as error:

@@ -105,13 +105,17 @@ def libpq_defaults(driver: Any, *, read_only: bool) -> dict[str, str]:
 
 def last_rows(cursor: Any, sql: str) -> Sequence[Sequence[Any]]:
     """Run one or more statements on a driver's cursor, and return the rows of the last."""
-    is_psycopg_3 = hasattr(cursor, "pgresult")
-    if is_psycopg_3:
-        cursor.connection.prepare_threshold = None  # Several statements cannot be prepared.
+    if hasattr(cursor, "pgresult"):
+        cursor.connection.prepare_threshold = None  # Poolers may not keep prepared statements.
     cursor.execute(sql)
-    while is_psycopg_3 and cursor.nextset():
-        pass
+    skip_to_last_result(cursor)
     return cursor.fetchall() if cursor.description else []
+
+
+def skip_to_last_result(cursor: Any) -> None:
+    """Let a cursor of psycopg 3 return the rows of its last statement, as those of the other drivers do."""
+    while hasattr(cursor, "pgresult") and cursor.nextset():
+        pass
 
 
 def _close(connection: Any) -> None:

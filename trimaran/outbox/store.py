@@ -237,6 +237,10 @@ class Store:
                                           ORDER BY destination LIMIT (SELECT {2**62})) AS parked)""")
         return Lag(_seconds(seconds), parked)
 
+    async def is_standby(self) -> bool:
+        """Return whether the database is a read replica, whose rows are those of its primary."""
+        return self._database.dialect == "postgresql" and (await self._run("SELECT pg_is_in_recovery()"))[0][0]
+
     async def backlogs(self) -> list[Backlog]:
         """Count the rows of each destination."""
         found = await self._run(f"""

@@ -46,7 +46,7 @@ class Watcher:
             for alias, database in self._databases.items():
                 try:
                     async with Store(database) as store:
-                        lag = self._lags[alias] = await store.lag()
+                        lag = self._lags[alias] = Lag(0, 0) if await store.is_standby() else await store.lag()
                 except Exception as error:  # Most databases have no outbox, and `outbox status` shows other errors.
                     self._lags.pop(alias, None)
                     log.debug("outbox: database %r: %s", alias, error, exc_info=not isinstance(error, DatabaseError))

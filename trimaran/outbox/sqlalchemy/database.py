@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-from sqlalchemy import URL, Connection, Engine, NullPool, create_engine, make_url
+from sqlalchemy import URL, Connection, Engine, NullPool, create_engine, event, make_url
 from sqlalchemy.exc import ArgumentError, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-from trimaran.outbox.connection import OwnConnection, last_rows, libpq_defaults
+from trimaran.outbox.connection import OwnConnection, last_rows, libpq_defaults, skip_to_last_result
 from trimaran.outbox.database import Database, check_dialect, database_error, with_values
 
 HOW_TO_CREATE = "add outbox_table(metadata) to your models and migrate, or check the database's URL"
@@ -26,7 +26,8 @@ def open_sqlalchemy(given: object, *, read_only: bool) -> Database:
     if isinstance(given, AsyncEngine) or (isinstance(given, Engine) and given.dialect.is_async):
         given = given.url
     if isinstance(given, str | URL):
-        return EngineDatabase(_create_engine(given, read_only=read_only), read_only=read_only)
+        engine = _create_engine(given, read_only=read_only)
+        return (UrlDatabase if engine.dialect.name == "postgresql" else EngineDatabase)(engine, read_only=read_only)
     if not isinstance(given, Engine):
         raise ValueError(f"the relay needs a database URL or an engine, not {type(given).__name__}")
     return EngineDatabase(given, read_only=read_only)
@@ -38,35 +39,64 @@ class EngineDatabase(OwnConnection):
     def __init__(self, engine: Engine, *, read_only: bool) -> None:
         super().__init__(check_dialect(engine.dialect.name), read_only=read_only)
         self._engine = engine
-        # An SQLite database in memory exists only in the pool's connection.
-        self._pool = engine.pool.recreate() if self.dialect == "postgresql" else None
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """See `Database.execute`."""
         rows = super().execute(sql, parameters)
-        if self._pool is None and not isinstance(self._engine.pool, NullPool):
+        if self.dialect == "sqlite" and not isinstance(self._engine.pool, NullPool):
             self.close()  # The application may need this connection of its pool.
         return rows
 
-    def _connect(self) -> Connection:
-        if self._pool is None:
+    def _connect(self) -> Any:
+        if self.dialect == "sqlite":  # A database in memory exists only in the pool's connection.
             return self._engine.connect().execution_options(isolation_level="AUTOCOMMIT")
-        connection = Connection(self._engine, self._pool.connect())
+        connection = _UnpooledConnection(self._engine, self._engine.pool.recreate().connect())
+        if self._engine.dialect.driver == "psycopg":
+            connection.connection.dbapi_connection.prepare_threshold = None  # type: ignore[union-attr]
+        event.listen(connection, "after_cursor_execute", lambda _, cursor, *__: skip_to_last_result(cursor))
         try:
             return connection.execution_options(isolation_level="AUTOCOMMIT")
-        finally:
-            connection.detach()
+        except Exception:
+            connection.close()
+            raise
 
-    def _run(self, connection: Connection, sql: str) -> Sequence[Sequence[Any]]:
-        with closing(connection.connection.cursor()) as cursor:
-            rows = last_rows(cursor, sql)
-        connection.connection.commit()  # With its argument `autocommit=False`, sqlite3 ignores the isolation level.
+    def _run(self, connection: Any, sql: str) -> Sequence[Sequence[Any]]:
+        result = connection.exec_driver_sql(sql, execution_options={"no_parameters": True})
+        rows = result.cursor.fetchall() if result.returns_rows else []
+        result.close()
+        connection.commit()  # An event hook may have sent BEGIN, as SQLAlchemy recommends for SQLite.
         return rows
 
     def _converted(self, error: Exception) -> Exception:
         if not isinstance(error, (SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error)):
             return error
         return database_error(getattr(error, "orig", None) or error, HOW_TO_CREATE)
+
+
+class _UnpooledConnection(Connection):
+    """A connection that no pool of SQLAlchemy keeps after it is closed."""
+
+    def close(self) -> None:
+        # The engine's `creator` may take connections from another pool, to which none must return in autocommit mode.
+        with suppress(Exception):
+            if not self.invalidated and (raw := self.connection.dbapi_connection) is not None:
+                raw.rollback()
+                self.dialect.reset_isolation_level(raw)
+        self.invalidate()
+        super().close()
+
+
+class UrlDatabase(EngineDatabase):
+    """Connects to PostgreSQL without SQLAlchemy's initial queries, which would run with the server's defaults."""
+
+    def _connect(self) -> Any:
+        dialect = self._engine.dialect
+        arguments, options = dialect.create_connect_args(self._engine.url)
+        return dialect.connect(*arguments, **options, autocommit=True)
+
+    def _run(self, connection: Any, sql: str) -> Sequence[Sequence[Any]]:
+        with connection.cursor() as cursor:
+            return last_rows(cursor, sql)
 
 
 class SharedConnection:
@@ -112,5 +142,4 @@ def _create_engine(given: str | URL, *, read_only: bool) -> Engine:
             "sslmode" if name == "ssl" else name: value for name, value in query.items() if name not in ASYNCPG_ONLY
         }
     defaults = libpq_defaults(import_module("psycopg"), read_only=read_only)
-    url = url.set(drivername="postgresql+psycopg", query={**defaults, **query})
-    return create_engine(url, connect_args={"prepare_threshold": None})  # Poolers may not keep prepared statements.
+    return create_engine(url.set(drivername="postgresql+psycopg", query={**defaults, **query}))

@@ -40,9 +40,15 @@ def read_result(tasks: Tasks, name: str, note: str, hint: Any) -> Any:
         raise UnknownCall(f"task {name} is not registered, and its result cannot be read without it: {error}") from None
 
 
-def member_hint(hint: Any) -> Any:
-    """Return the hint for a member's result, given that for its group's list."""
-    item = next(iter(get_args(hint)), Any)
+def member_hint(hint: Any, position: int) -> Any:
+    """Return the hint for the result of the member at `position`, given that for its group's list."""
+    items = get_args(hint)
+    if get_origin(hint) in (Union, UnionType):
+        choices = [each for each in items if each is not type(None)]
+        return member_hint(choices[0], position) if len(choices) == 1 else Any
+    if get_origin(hint) is tuple and ... not in items:
+        items = items[position:]
+    item = next(iter(items), Any)
     if get_origin(item) not in (Union, UnionType):
         return item
     return Union[tuple(each for each in get_args(item) if each is not TaskFailed)]  # noqa: UP007

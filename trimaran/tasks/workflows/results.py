@@ -35,11 +35,12 @@ async def fetch(client: BaseClient, path: str, tasks: Tasks, hint: Any = Any) ->
     while start is not None:
         page = (await client.nodes.request("GET", f"{path}?start={start}")).document
         for item in page["items"]:
-            members, _, hint = incomplete[-1]
+            members, _, outer_hint = incomplete[-1]
+            hint = outer_hint if members is whole else member_hint(outer_hint, len(members))
             value = [] if "members" in item else _decode(item, tasks, hint)
             members.append(value)
             if "members" in item:
-                incomplete.append((value, item["members"], member_hint(hint)))
+                incomplete.append((value, item["members"], hint))
             while incomplete and len(incomplete[-1][0]) == incomplete[-1][1]:
                 incomplete.pop()
         start = page.get("next")

@@ -56,9 +56,9 @@ def read(result: Result, tasks: Tasks, hint: Any = Any, previous: str = "") -> A
     if isinstance(result.value, list):
         values = []
         name = ""
-        for member in result.value:
+        for position, member in enumerate(result.value):
             name = member.task or name
-            values.append(read(member, tasks, member_hint(hint), name))
+            values.append(read(member, tasks, member_hint(hint, position), name))
         return values
     if result.value.startswith(NO_RESULT):
         raise NoResult(result.value.removeprefix(NO_RESULT))
