@@ -252,7 +252,7 @@ async def resources(operator):
     for topic in (await operator.http("GET", "topics"))["topics"]:
         found[topic["topic"][0], topic["topic"]] = topic.get("labels")
         for each in (await operator.http("GET", f"topics/{topic['topic']}/subscriptions"))["subscriptions"]:
-            found[each["subscription"], each["topic"] + "/"] = each
+            found[each["subscription"][0], each["topic"], each["subscription"]] = each
     return found
 
 
@@ -263,6 +263,8 @@ async def test_no_team_changes_the_resources_of_another_and_a_second_run_changes
         operator.node.client.store = at_level(MemoryStore())
         for team in TEAMS:
             await operator.apply(file_of(team, {}, "", {}, is_wide=False))
+        await operator.http("PUT", "queues/a-1", {})
+        await operator.http("PUT", "topics/b-events/subscriptions/a-by-hand", {"queue": "a-1"})
         for team, edit in edits:
             if isinstance(edit, int):
                 await declare(operator, f"{team}-tasks", concurrency_max=edit)
