@@ -26,7 +26,6 @@ from trimaran.api.native.quotas import QuotaIn, read_quota
 from trimaran.api.native.schedules import ScheduleIn, plan_out, read_schedule
 from trimaran.api.native.topics import SubscriptionIn, TopicIn, read_subscription, read_topic
 from trimaran.api.openapi.route import Route, in_query
-from trimaran.api.push.endpoints import Endpoint
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -102,9 +101,8 @@ async def check_push_target(request: web.Request) -> web.Response:
     current = _credentials(endpoint.url, endpoint.secret, endpoint.headers) if endpoint else {}
     given = _credentials(params.url, params.secret, params.headers or {})
     if is_read_only:
-        # A comparison would let the key guess a password, a token or a secret path. It may know the host.
-        moves = endpoint and params.url is not UNSET and Endpoint(params.url, "").origin != endpoint.origin
-        hidden = [name for name in given if name in current and not (moves and name == "url")]
+        # A comparison would let the key guess a password, a token or a secret path.
+        hidden = [name for name in given if name in current]
         return respond(request, PushCheckOut([name for name in given if name not in hidden], hidden))
     out = PushCheckOut(
         [name for name in given if name not in current or not compare_digest(given[name], current[name])]

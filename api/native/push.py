@@ -108,7 +108,7 @@ async def get_push_target(request: web.Request) -> web.Response:
 
 
 async def list_push_targets(request: web.Request) -> web.Response:
-    """List push targets by the name of their queue. Only managers see more of a URL than its host."""
+    """List push targets by the name of their queue. Only managers see their URLs."""
     limit = integer(request, "limit", 250, 1, BATCH_MESSAGES_MAX)
     (page, _), headers = await query(request, ListPushTargets(request.query.get("after", ""), limit))
     targets = [_shown(request, each.target) for each in page.targets]
@@ -151,7 +151,7 @@ async def test_push_target(request: web.Request) -> web.Response:
 def _shown(request: web.Request, target: PushTarget) -> PushTargetOut:
     shown = target_out(target, endpoint := _open(request, target))
     if endpoint and not request[GRANT].allows(Need(Right.MANAGE, target.queue)):
-        shown.url = endpoint.url_without_path
+        shown.url = MASK
     if not request.config_dict[SETTINGS].push_allow:  # without a pusher, the stored health never changes
         shown.reason = "push is off on this node, which was started without --push-allow"
     return shown

@@ -64,11 +64,6 @@ class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
         return str(URL(self.url).origin())
 
     @property
-    def url_without_path(self) -> str:
-        """The URL for access keys that do not manage the target. A path may hold a secret."""
-        return f"{self.origin}/{MASK}"
-
-    @property
     def masked_url(self) -> str:
         """The URL with its password replaced, as SNS shows it. A user without a password is a token, and secret."""
         return _CREDENTIALS.sub(rf"\1\2{MASK}@", self.url)

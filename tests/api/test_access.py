@@ -216,6 +216,8 @@ async def test_role_allows_the_routes_of_its_rights_on_its_queues(node: Gateway,
     await asked(node, ADMIN, "PUT", "/v1/queues/default", {})
     make_key(node, mine, SECRET, role, *(["*"] if role == "admin" else ["default", "j*s"]))
     for (method, path), right in RIGHTS.items():
+        if path.endswith("/check"):  # without `read_only`, a check needs the right of its PUT
+            right = RIGHTS["PUT", path.removesuffix("/check")]
         for queue in ("jobs", "other"):
             may = right is Right.OPEN or right in ROLES[role]
             may = may and (

@@ -35,6 +35,7 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "core",
         "reset_after_fork",
         "post",
+        "declare",
         "flush",
         "run_cleanup",
         "start_release",

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.api.keys import make_key
+from tests.api.keys import basic, make_key
 from tests.aws.callers import Caller
 from trimaran.api.push.webhooks import new_secret
 from trimaran.storage.operations.queues import PutQueue
@@ -144,6 +144,7 @@ async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credentia
     await operator.send("a", 1)
     make_key(operator.node, "A" * 20, "secret", "admin")
     make_key(operator.node, "R" * 20, "secret", role)
+    make_key(operator.node, "N" * 20, "secret", role, "other")
     monkeypatch.setenv("TRIMARAN_KEY", f"{'R' * 20}:secret")
     index = operator.node.client.store.last_index
     hidden = [
@@ -156,16 +157,20 @@ async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credentia
         assert (await operator.diff(text.replace("hush", guess).replace("/hook", f"/{guess}"), "--prune", "--json"))[
             "not_compared"
         ] == hidden
-    assert "+ url" in await operator.diff(text.replace("127.0.0.1", "localhost"), code=5)
+    assert "+ concurrency = 2" in await operator.diff(text.replace("headers", "concurrency = 2\nheaders"), code=5)
     assert "! drops up to 1 message" in await operator.diff(text + '[queues.a]\nretention = "1m"', code=5)
     assert "2 to create" in await operator.diff(text + '[queues.b.push]\nurl = { env = "UNSET_URL" }', code=5)
     assert "4 to delete" in await operator.diff(
         text[text.index("[quotas") :].replace('"a"', '"b"') + "[queues.b]", "--prune", code=5
     )
+    narrow = {"Authorization": basic("N" * 20, "secret")}
+    assert (
+        await operator.node.http.post("/v1/queues/a/push/check?read_only=true", json={}, headers=narrow)
+    ).status == 403
     assert "in milliseconds" in await operator.diff(text + '[queues.b]\nlease = "13h"', code=2)
     assert "lacks the right to manage" in await operator.apply(text + "[queues.b]", code=2)
     exported = await operator.export()
     assert 'url = { env = "PUSH_A_URL" }' in exported
-    assert "/hook" not in exported + await operator.run("push", "list")
+    assert "127.0.0.1" not in exported + await operator.run("push", "list")
     assert "No changes." in await operator.diff(exported, "--prune")
     assert operator.node.client.store.last_index == index

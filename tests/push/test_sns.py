@@ -15,6 +15,7 @@ from trimaran.api.access.sealing import make
 from trimaran.api.aws.sns import confirmations
 from trimaran.api.aws.sns.delivery_policies import effective_policy
 from trimaran.api.gateway.context import GatewayContext
+from trimaran.storage.operations.topics import PutTopic
 
 TOPIC, DEAD = "arn:aws:sns:us-east-1:000000000000:news", "arn:aws:sqs:us-east-1:000000000000:dead"
 ONE_ATTEMPT = {
@@ -331,7 +332,7 @@ async def test_retries_follow_the_policy_of_the_topic_and_an_invalid_one_is_reje
 
 async def test_invalid_policy_that_a_release_stored_is_not_shown_as_effective(node):
     policy = '{"http": {"defaultHealthyRetryPolicy": {"numRetries": 50, "minDelayTarget": 30}}}'
-    await node.ok("PUT", "/v1/topics/news", {"labels": {"DeliveryPolicy": policy}})
+    await node.router.submit(PutTopic("news", labels={"DeliveryPolicy": policy}), timeout_ms=10_000)
     found = (await node.sns("GetTopicAttributes", TopicArn=TOPIC))["Attributes"]
     effective = json.loads(found["EffectiveDeliveryPolicy"])["http"]["defaultHealthyRetryPolicy"]
     assert (found["DeliveryPolicy"], effective["numRetries"]) == (policy, 3)

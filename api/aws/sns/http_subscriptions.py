@@ -159,7 +159,7 @@ def visible_url(call: Call, target: PushTarget) -> str:
     with suppress(AwsError):
         call.require(Need(Right.MANAGE, target.queue))
         return endpoint.masked_url
-    return endpoint.url_without_path
+    return f"{endpoint.origin}/****"
 
 
 def protocol_of(url: str) -> str:

@@ -14,7 +14,7 @@ from trimaran.cli.definitions.writer import assignment, dotted
 _CREDENTIALS = ("url", "secret", "headers")
 _MAY_HOLD_SECRET = re.compile(r"[@?]|//[^/]*/.*?(?=[^/]{10})[^/]*[A-Z\d]")
 """Matches a URL with a user, a query, or a path segment of ten characters with a capital or a digit."""
-_HIDDEN_PATH = "/****"
+_MASK = "****"
 
 
 def exported_target(target: Fields) -> Fields:
@@ -27,9 +27,7 @@ def exported_target(target: Fields) -> Fields:
         return Variable(re.sub(r"\W", "_", name).upper())
 
     url = target["url"]
-    fields: Fields = {
-        "url": url if url and not (_MAY_HOLD_SECRET.search(url) or url.endswith(_HIDDEN_PATH)) else variable("url")
-    }
+    fields: Fields = {"url": url if url and not (_MAY_HOLD_SECRET.search(url) or url == _MASK) else variable("url")}
     if target["header_names"]:
         fields["headers"] = {name: variable(f"header-{name}") for name in target["header_names"]}
     return fields | _settings(target)
@@ -108,4 +106,4 @@ def _without_secret(url: str | Variable) -> str | Variable:
     if isinstance(url, Variable) or not _MAY_HOLD_SECRET.search(url):
         return url
     parts = urlsplit(url)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{_HIDDEN_PATH}"
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/{_MASK}"
