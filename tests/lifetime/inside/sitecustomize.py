@@ -77,8 +77,11 @@ def lmdb_state(module):
 
 
 def tuning(module):
+    # The log keeps the cached entries. In files of 1 MiB, the default cache alone can take 30 MiB of disk space.
     if not IS_LARGE:
-        module.Tuning.__init__ = functools.partialmethod(module.Tuning.__init__, log_retention_s=3.0)
+        module.Tuning.__init__ = functools.partialmethod(
+            module.Tuning.__init__, log_retention_s=3.0, cache_bytes=4 * MIB
+        )
 
 
 def machine_clock(module):
