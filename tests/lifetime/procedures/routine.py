@@ -71,13 +71,14 @@ async def apply_definitions(life: Life) -> None:
 
 
 async def share_a_topic(site: Site, name: str) -> None:
-    """Two teams and a worker share a cluster, and neither team's file prunes the resources of the others."""
+    """Two teams and a program share a cluster, and neither team's file prunes the resources of the others."""
     topic = f"{name}-shop-events"
     shop = f'scope = ["{name}-shop-*"]\n[topics.{topic}]'
     billing = substitute(BILLING, {"billing-": f"{name}-billing-", "shop-events": topic})
-    await site.run(
-        f"python -c \"import trimaran.tasks as t; t.App(queue='{name}-shop-tasks').task(lambda: 0).enqueue()\""
-    )
+    tasks, headers = f"/v1/queues/{name}-shop-tasks", {"Trimaran-Owner": "program"}
+    async with site.http.put(site.url(site.members[0]) + tasks, json={}, headers=headers) as response:
+        if not response.ok:
+            raise Violation(f"a program cannot create its queue: {await response.text()}")
     for text, expected in ((shop, "0 to delete"), (billing, "0 to delete"), (shop, "No changes.")):
         await site.run(f"cat > queues.toml <<'END'\n{text}\nEND")
         if expected not in (output := await site.run(PRUNE)):
