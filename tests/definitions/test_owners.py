@@ -111,7 +111,7 @@ async def test_table_with_only_subtables_refers_to_its_resource(operator):
     await operator.apply(text := '[queues.a]\nretention = "30d"\n\n[topics.t]\nfifo = true\ntags = { a = "b" }\n')
     parts = f'[queues.a.push]\nurl = "{operator.endpoint.url}"\n[topics.t.subscriptions.s]\nqueue = "a"\n'
     assert "2 to create, 0 to update, 0 to delete" in await operator.apply(parts, "--prune")
-    assert "0 to create, 0 to update" not in await operator.diff(text + parts)
+    assert await operator.diff(text + parts) == "No changes.\n"
     assert '- retention = "30d"' in await operator.diff(parts + "[queues.a]", code=5)
 
 
