@@ -1,4 +1,4 @@
-"""Routes for the owners of resources, by which `trimaran apply` tells its own resources from those of others."""
+"""Routes for the owners of resources, which `trimaran apply` reads to decide which resources it may prune."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class OwnerOut(msgspec.Struct):
     file_settings: _FileSettings
     by_program: Annotated[bool, describe("Whether a program created it.")]
     program_settings: Annotated[
-        list[str], describe("The settings that a program has given, and nobody has changed since.")
+        list[str], describe("The settings that a program has set, unless a file or an operator changed them later.")
     ]
 
 

@@ -50,7 +50,7 @@ class Deletions:
         return change
 
     def cut_off_subscriber(self, resource: Resource) -> list[str]:
-        """Return the disruption, if any, of deleting a subscription or giving it another queue."""
+        """Return the disruption, if any, of deleting a subscription or changing its queue."""
         current = self._state.definitions
         queue = current[resource]["queue"]
         is_replaced = any(
