@@ -34,7 +34,7 @@ endif
 # Prefer uv, which installs in seconds. pip takes half a minute, so show one line of its output per package.
 UV := $(shell command -v uv)
 ifneq ($(UV),)
-MAKE_VENV := uv venv --quiet --seed --allow-existing --python $(PYTHON) $(VENV)
+MAKE_VENV := uv venv --quiet --allow-existing --python $(PYTHON) $(VENV)
 INSTALL := uv pip install --python $(BIN)/python
 NAMES :=
 else
@@ -44,17 +44,19 @@ NAMES := | sed -n -e 's/^Collecting \([^ ]*\).*/ + \1/p' -e 's/^\(Installing\) .
 endif
 
 # The node's few dependencies are installed separately, so that `make run` does not wait for the test dependencies.
-$(VENV)/node: requirements-node.lock pyproject.toml
+# Source packages are built with the locked setuptools. An isolated build would download another, without a hash.
+$(VENV)/node: requirements-build.lock requirements-node.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Python 3.11 or newer is needed: make run PYTHON=python3.12")'
 	@echo "==> creating $(VENV) with the node's dependencies"
 	@$(MAKE_VENV)
-	@$(INSTALL) --require-hashes --requirement requirements-node.lock $(NAMES)
+	@$(INSTALL) --quiet --require-hashes --requirement requirements-build.lock
+	@$(INSTALL) --require-hashes --no-build-isolation --requirement requirements-node.lock $(NAMES)
 	@$(INSTALL) --quiet --no-build-isolation --no-deps --editable .
 	@touch $@
 
 $(VENV)/ready: $(VENV)/node requirements.lock
 	@echo "==> installing the Python packages of requirements.lock into $(VENV)"
-	@$(INSTALL) --require-hashes --requirement requirements.lock $(NAMES)
+	@$(INSTALL) --require-hashes --no-build-isolation --requirement requirements.lock $(NAMES)
 	@touch $@
 
 ##@ Everyday work
@@ -193,10 +195,11 @@ bench-tasks: $(VENV)/ready ## Measure tasks and workers (TASKS)
 
 # Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
-	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
+	--custom-compile-command "make lock" --group build $(UPGRADE)
 lock: ## Regenerate the lock files; needs uv (UPGRADE)
-	$(LOCK) --extra tracing --extra s3 --extra outbox --group dev --output-file requirements.lock
-	$(LOCK) --extra s3 --constraint requirements.lock --output-file requirements-node.lock
+	$(LOCK) pyproject.toml --extra server --extra s3 --extra tracing --extra outbox --group dev --output-file requirements.lock
+	$(LOCK) pyproject.toml --extra server --extra s3 --constraint requirements.lock --output-file requirements-node.lock
+	$(LOCK) --constraint requirements.lock --output-file requirements-build.lock
 
 clean: ## Delete the environment, caches, builds and the data of `make run`
 	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis trimaran-data

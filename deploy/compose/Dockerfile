@@ -2,9 +2,11 @@
 FROM python:3.11-slim AS build
 RUN python -m venv /opt/trimaran
 WORKDIR /build
-# Install only a node's dependencies, as `make run` does. Every package is verified by its hash.
-COPY requirements-node.lock ./
-RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements-node.lock
+# Install only a node's dependencies, as `make run` does. Every package is verified by its hash. That includes the
+# setuptools that builds source packages: an isolated build would download another.
+COPY requirements-build.lock requirements-node.lock ./
+RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements-build.lock
+RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes --no-build-isolation -r requirements-node.lock
 COPY pyproject.toml README.md LICENSE ./
 COPY storage storage
 COPY cluster cluster

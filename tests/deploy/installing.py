@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 from tests.processes.nodes import Cluster
 
 ROOT = Path(__file__).parents[2]
-FILES = ("pyproject.toml", "MANIFEST.in", "README.md", "LICENSE", "requirements-node.lock")
+FILES = ("pyproject.toml", "MANIFEST.in", "README.md", "LICENSE", "requirements-build.lock", "requirements-node.lock")
 FOLDERS = ("trimaran", "api", "cluster", "storage")
 
 
