@@ -102,6 +102,10 @@ test-seeds: $(VENV)/ready ## Run a fixed sample of `make simulate` and `make lif
 	$(BIN)/python -m tests.simulation.shards --seeds 0..19
 	$(BIN)/python -m tests.lifetime --seeds 2,4,9 || [ $$? = 77 ]
 
+test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
+	@$(INSTALLER) containers
+	$(BIN)/python -m pytest tests/containers/check_*.py
+
 test-terraform: $(VENV)/ready ## Run OpenTofu with the AWS provider against a node
 	@$(INSTALLER) terraform
 	$(BIN)/python -m pytest --capture=no tests/terraform/check_lifecycle.py

@@ -22,6 +22,7 @@ from tempfile import TemporaryDirectory
 
 from tests import programs
 from tests.clients import npm, suites
+from tests.containers import bootstrap, docker, trees
 from tests.outbox import oldest
 from tests.terraform import tools as terraform
 
@@ -67,13 +68,19 @@ def install_system_wide(packages: list[str]) -> None:
     run(*apt, "install", "--yes", "--no-install-recommends", *packages)
 
 
+def private_apt(scratch: Path) -> tuple[str, ...]:
+    """Return an apt command with current package lists of its own, in `scratch`. These need no root."""
+    (scratch / "lists/partial").mkdir(parents=True)
+    apt = ("apt-get", "--quiet", "--option", f"Dir::State::Lists={scratch}/lists", "--option", f"Dir::Cache={scratch}")
+    update_lists(apt)
+    return apt
+
+
 def unpack(packages: list[str]) -> None:
-    """Unpack Debian packages, each with the dependencies that the machine lacks. Private package lists need no root."""
+    """Unpack Debian packages, each with the dependencies that the machine lacks."""
     with TemporaryDirectory() as name:
         scratch = Path(name)
-        (scratch / "lists/partial").mkdir(parents=True)
-        apt = ("apt-get", "--quiet", "--option", f"Dir::State::Lists={scratch}/lists", "--option", f"Dir::Cache={name}")
-        update_lists(apt)
+        apt = private_apt(scratch)
         for package in packages:
             plan = run(*apt, "--simulate", "install", "--reinstall", "--no-install-recommends", package)
             archives = scratch / package
@@ -98,6 +105,12 @@ def write_launchers(package: str) -> None:
         script = programs.HOME / "bin" / program
         script.write_text(LAUNCHER.format(folder=root.name, libraries=libraries, program=Path(found).relative_to(root)))
         script.chmod(0o755)
+
+
+def unpack_mmdebstrap(scratch: Path) -> Path:
+    run(*private_apt(scratch), "download", "mmdebstrap", cwd=scratch)
+    run("dpkg-deb", "--extract", next(scratch.glob("mmdebstrap_*.deb")), scratch / "mmdebstrap")
+    return scratch / "mmdebstrap/usr/bin/mmdebstrap"
 
 
 def install_from_conda(prefix: Path, *packages: str) -> None:
@@ -175,6 +188,12 @@ def plan(names: Collection[str]) -> list[Step]:
         description = f"{', '.join(terraform.PACKAGES)}: from conda-forge, into {os.path.relpath(terraform.PREFIX)}"
         action = partial(install_from_conda, terraform.PREFIX, *terraform.PACKAGES)
         steps.append(Step(description, action, requires("micromamba")))
+    if "trees" in names:
+        needed = [trees.SYSTEMD] if docker.running_engine() else [trees.SYSTEMD, trees.ENGINE, trees.BASE_IMAGE]
+        if lacking := [tree for tree in needed if not tree.path.exists()]:
+            description = f"{', '.join(tree.name for tree in lacking)}: Debian systems, built in {home}"
+            action = partial(bootstrap.build_all, lacking, unpack_mmdebstrap, run)
+            steps.append(Step(description, action, bootstrap.obstacle()))
     return steps
 
 
@@ -202,6 +221,7 @@ def carry_out(steps: list[Step]) -> None:
 
 def main() -> None:
     groups = {"all": EVERYTHING, "chaos": tuple(programs.CHAOS), "terraform": ("terraform",)}
+    groups["containers"] = ("trees", "chromium", "curl", "git", "nsenter", "unshare")
     parser = argparse.ArgumentParser(prog="python -m tests.installer", description=__doc__)
     parser.add_argument("names", nargs="+", choices=(*groups, *EVERYTHING), help="groups or single programs")
     carry_out(plan({member for name in parser.parse_args().names for member in groups.get(name, (name,))}))

@@ -88,9 +88,9 @@ def need(program: str) -> str:
     return found or report_missing(program)
 
 
-def report_missing(name: str) -> NoReturn:
+def report_missing(name: str, remedy: str = "run `make test-setup`") -> NoReturn:
     """End a test that lacks a program or a download: fail it in CI, and skip it elsewhere."""
-    reason = f"{name} is missing: run `make test-setup`"
+    reason = f"{name} is missing: {remedy}"
     if os.environ.get(REQUIRE_VARIABLE, "") not in ("", "0"):
         pytest.fail(reason, pytrace=False)
     pytest.skip(reason)
