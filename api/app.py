@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import ChainMap
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from functools import cache, partial
 
 import msgspec
@@ -14,6 +15,7 @@ from aiohttp.typedefs import Middleware
 
 from trimaran.api.access.audit import AUDIT, Audit
 from trimaran.api.access.authentication import authentication_middleware
+from trimaran.api.access.first_key import FirstKeyCache
 from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
@@ -73,7 +75,7 @@ def application(
     app[AUDIT] = audit = Audit(client)
     app.on_cleanup.append(lambda _: audit.flush())
     app[DRAIN] = Drain()
-    app[KEYS] = keys = KeyCache(client, SealFile(settings.seal_key), settings.request_timeout_ms)
+    app[KEYS] = keys = _key_cache(client, settings)
     app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
     app[CONTEXT] = GatewayContext(client, keys.seal_file, settings.request_timeout_ms)
@@ -98,6 +100,13 @@ def application(
         app.router.add_route(route.method, route.path, route.handler)
     add_console(app, ROUTES)
     return app
+
+
+def _key_cache(client: ShardRouter, settings: HttpSettings) -> KeyCache:
+    seal = SealFile(settings.seal_key)
+    if settings.admin_key is None:
+        return KeyCache(client, seal, settings.request_timeout_ms)
+    return FirstKeyCache(client, seal, settings.request_timeout_ms, settings.admin_key)
 
 
 class HttpServer:
@@ -141,6 +150,18 @@ class HttpServer:
             site = web.TCPSite(self._runner, each, port, reuse_port=hasattr(socket, "SO_REUSEPORT"), backlog=1024)
             await site.start()
         return int(self._runner.addresses[0][1])
+
+    @asynccontextmanager
+    async def loopback_port(self) -> AsyncIterator[int]:
+        """Also serve plain HTTP on a free port of 127.0.0.1, until the block ends."""
+        listener = socket.create_server(("127.0.0.1", 0))
+        site = web.SockSite(self._runner, listener)
+        await site.start()
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            if site in self._runner.sites:
+                await site.stop()
 
     async def close(self) -> None:
         """Stop listening, end long polls, let in-flight requests finish, and close. See `api.http.drain`."""

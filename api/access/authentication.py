@@ -17,8 +17,9 @@ from aiohttp.typedefs import Handler, Middleware
 
 from trimaran.api.access import sigv4
 from trimaran.api.access.audit import AUDIT, CHANGE, Change
-from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_from_browser, is_local
+from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_from_browser, is_local, is_on_this_machine
 from trimaran.api.access.cross_site import reject_cross_site
+from trimaran.api.access.first_key import keyless_callers, keyless_remedy
 from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import (
@@ -164,17 +165,15 @@ async def identify(request: web.Request, right: Right) -> Grant:
     if not key_set.keys:
         if is_local(request) or (request.app[SETTINGS].insecure_listen and not is_from_browser(request)):
             return Grant(None, key_set.error, key_set.throttle, key_set.changed_index)
-        if is_from_browser(request):
+        if is_from_browser(request) and (is_on_this_machine(request) or request.app[SETTINGS].insecure_listen):
             raise _unauthorized(
                 "There are no access keys yet. Until there are, a node serves no browsers, and it takes a request with "
                 "an Origin or Sec-Fetch-Site header for a browser's.",
-                "Make your client omit that header (in Python's websocket-client: suppress_origin=True), or create the "
-                "first key on a node's own machine: trimaran keys create --role admin.",
+                "Make your client omit that header (in Python's websocket-client: suppress_origin=True), or use a "
+                f"key. {keyless_remedy()}",
             )
         raise _unauthorized(
-            "There are no access keys yet. Until there are, a node serves only programs on the same machine that "
-            "connect to a loopback address or to localhost.",
-            "Create the first key on a node's own machine: trimaran keys create --role admin.",
+            f"There are no access keys yet. Until there are, a node serves only {keyless_callers()}.", keyless_remedy()
         )
     authorization = request.headers.get("Authorization", "")
     scheme = authorization.partition(" ")[0].lower()
@@ -199,7 +198,7 @@ async def _verify_secret(request: web.Request, key_set: KeySet, key_id: str, sec
     key = await request.app[KEYS].find(key_id, key_set)
     if not hmac.compare_digest(secret, b"" if key is None else key.secret.encode()) or key is None:
         await delay_failed_sign_in(request, key_set, key_id, key)
-        raise _unauthorized("There is no such access key, or the secret is wrong.")
+        raise _unauthorized(request.app[KEYS].explain_refusal(key_id, secret))
     reservation_of(request).transfer_to(key.id)
     request.app[KEYS].uses.note(key.id)
     return key

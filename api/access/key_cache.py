@@ -33,13 +33,14 @@ class KeySet(NamedTuple):
     """The access keys as of `changed_index`, the log entry that last changed them.
 
     `error` is set if the cluster could not confirm that they are current. `throttle` is set if a quota limits request
-    rates.
+    rates. `is_stored` is false for the configured admin key of a cluster that has none yet.
     """
 
     keys: Mapping[str, records.AccessKey]
     changed_index: int
     error: ClusterError | None = None
     throttle: Throttle | None = None
+    is_stored: bool = True
 
 
 NO_KEYS = KeySet({}, 0)
@@ -118,6 +119,10 @@ class KeyCache:
             found = self._key_set.keys.get(key_id)
         return None if found is None else self._open(found)
 
+    def explain_refusal(self, key_id: str, secret: bytes) -> str:
+        """Return the message for a caller whose id and secret match no access key."""
+        return "There is no such access key, or the secret is wrong."
+
     def note_of(self, key_id: str) -> str:
         """Return the note of a cached key; empty if the key is unknown."""
         key = self._key_set.keys.get(key_id)
@@ -130,7 +135,7 @@ class KeyCache:
         """
         if self._refetching is None:
             self._refetching = asyncio.create_task(self._refetch())
-            self._refetching.add_done_callback(_consume_exception)
+            self._refetching.add_done_callback(consume_exception)
         await asyncio.shield(self._refetching)
 
     def seal(self, key_id: str, secret: str) -> bytes:
@@ -177,7 +182,7 @@ class KeyCache:
 
     def _fetched(self, task: asyncio.Task[None]) -> None:
         self._fetching = None
-        _consume_exception(task)
+        consume_exception(task)
 
     async def _read_local(self, error: ClusterError) -> KeySet:
         """Return the keys in this node's own replica. They are as recent as the local data that they protect."""
@@ -196,7 +201,7 @@ class KeyCache:
         return KeySet({key.id: key for key in found.keys}, found.changed_index, error, throttle)
 
 
-def _consume_exception(task: asyncio.Task[None]) -> None:
+def consume_exception(task: asyncio.Task[None]) -> None:
     """Retrieve the task's exception. Waiters get it anyway, but asyncio would log it if all have been cancelled."""
     if not task.cancelled():
         task.exception()

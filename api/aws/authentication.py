@@ -15,6 +15,7 @@ from aiohttp import web
 
 from trimaran.api.access import sigv4
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_local
+from trimaran.api.access.first_key import keyless_callers, keyless_remedy
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import AccessErrors, AccessKey, Grant
@@ -55,11 +56,8 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     if not known.keys:
         if is_local(request):
             return Sender(Grant(None, None, known.throttle), None), await read_bytes(request)
-        message = (
-            "Access denied: the cluster has no access keys, so it serves only clients on the same machine that address "
-            "it by IP address or as localhost. Create a key with `trimaran keys create`."
-        )
-        raise common("AccessDeniedException", message)
+        message = f"Access denied: the cluster has no access keys, so a node serves only {keyless_callers()}."
+        raise common("AccessDeniedException", f"{message} {keyless_remedy()}")
     signed = http_request(request, b"")
     claim = sigv4.read(signed)
     if claim is None:

@@ -22,6 +22,7 @@ from trimaran.api.http.encoder import ChunkedJson
 from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN, reservation_of
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
+from trimaran.api.input.admin_key import AdminKey
 from trimaran.api.input.json_errors import choices_at, syntax_error
 from trimaran.api.input.proxy import Proxy
 from trimaran.api.input.text import as_utf8
@@ -92,6 +93,8 @@ class HttpSettings:
     sns_certificate_url_for_dotnet: bool = False
     push_proxy: Proxy | None = None
     push_response_bytes: int = 0
+    admin_key: AdminKey | None = None
+    applies_definitions: bool = False
 
 
 MESSAGE_ID_MAX = 2**53 - 1

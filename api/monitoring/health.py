@@ -19,7 +19,7 @@ from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.public_url import PUBLIC_URL
-from trimaran.api.http.request import choice, respond
+from trimaran.api.http.request import SETTINGS, choice, respond
 from trimaran.api.native.overview.problems import ProblemFoundOut, problem_out
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.client.errors import ClusterError
@@ -34,6 +34,8 @@ IDENTIFY_TIMEOUT_S = 0.5
 """How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
 HIDDEN_WARNING = "Details need an access key: use GET /v1/cluster."
 PURPOSES = ("all", "send", "rollout", "startup")
+DEFINITIONS_PENDING = "definitions-pending"
+"""The code of the problem with which a node's first gateway keeps all its gateways from being ready."""
 STARTUP = web.AppKey("startup_gate", StartupGate)
 _ENABLED = ("", "1", "true")
 
@@ -79,6 +81,8 @@ async def get_readiness(request: web.Request) -> web.Response:
     # The data replicas are normally checked only once shard 0 is ready. Until then, the node may not know all of them.
     if purpose == "rollout" or not (is_for_traffic or reasons):
         reasons += _replica_reasons(request, status.node, purpose)
+    if request.config_dict[SETTINGS].applies_definitions and _has_pending_definitions(request, status.node):
+        reasons.append("this node has not applied its definitions file yet")
     if request.config_dict[DRAIN].begun.is_set():
         reasons.append("this node is stopping")
     health = HealthOut("not ready" if reasons else "ready")
@@ -95,6 +99,11 @@ async def get_readiness(request: web.Request) -> web.Response:
     response = respond(request, health, 503)
     response.headers["Retry-After"] = "1"
     return response
+
+
+def _has_pending_definitions(request: web.Request, node: str) -> bool:
+    checks = router_of(request).shard_0.self_checks().get(node)
+    return checks is None or any(notice.code == DEFINITIONS_PENDING for notice in checks.notices)
 
 
 def _replica_reasons(request: web.Request, node: str, purpose: str | None) -> list[str]:

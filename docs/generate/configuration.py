@@ -15,7 +15,7 @@ _SECTIONS = {
     "request_timeout_ms": "Requests and connections",
     "https_cert": "HTTPS and proxies",
     "sqs_without_pauses": "SQS",
-    "insecure_listen": "Access keys and TLS between nodes",
+    "admin_key_file": "Access keys and TLS between nodes",
     "otlp_url": "Tracing and logging",
 }
 """The first setting of each section, and the section's heading."""

@@ -8,7 +8,7 @@ import pytest
 from tests.lifetime import manual, procedures
 
 NOT_PERFORMED = {
-    ("containers.md", None): "needs a container engine; tests/deploy/test_compose.py checks the files",
+    ("containers.md", None): "needs a container engine; `make test-containers` runs it",
     ("kubernetes.md", None): "needs Kubernetes; tests/deploy/kubernetes/test_manual.py runs it",
     ("install.md", None): "changes no cluster; tests/deploy/test_installs.py runs it",
     ("deploy.md", "1. Install"): "changes no cluster; tests/deploy/test_installs.py runs it",

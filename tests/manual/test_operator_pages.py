@@ -109,6 +109,7 @@ def manage_access_keys(site: Site) -> None:
     assert site.placeholders[KEY_ID] not in site.run("trimaran keys list")
     assert '"orders"' in site.run(page.take("Authenticate"))
     assert "rotated" in site.run(page.take("Rotate the SNS"))
+    assert site.run(page.take("Configure the first key") + "stat -c %a admin.key").strip() == "600"
     assert not page.unused
 
 

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, TypedDict
 
 from cyclopts import App, Parameter
 
+from trimaran.api.input.container import in_container
 from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut, RotationOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.files import UserPath
@@ -74,7 +75,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_json(response)
     elif not response["keys"]:
         print_line("There are no keys yet: programs on a node's own machine have full access, and all others none.")
-        print_line("Create the first: trimaran keys create --role admin --save")
+        print_line(f"Create the first: trimaran keys create --role admin{'' if in_container() else ' --save'}")
     else:
         _print_keys(response["keys"])
         for name in response.get("silent", ()):
@@ -138,7 +139,9 @@ def revoke(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @keys.command
 def reset(
     *,
-    data: Annotated[UserPath, Parameter(help="The data directory of one node, stopped or running.")],
+    data: Annotated[
+        UserPath, Parameter(env_var="TRIMARAN_DATA", help="The data directory of one node, stopped or running.")
+    ],
     seal_key_lost: Annotated[
         bool, Parameter(help="All nodes have a new seal key: give the existing access keys new secrets.")
     ] = False,

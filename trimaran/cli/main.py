@@ -52,6 +52,7 @@ COMMANDS = {
         "shards": ("shards.command:shards", "Spread the queues over more nodes; show, split and move shards."),
         "certs": ("setup.certs:certs", "Create TLS certificates for nodes."),
         "encryption": ("setup.encryption:encryption", "Create and rotate storage keys; show which nodes use them."),
+        "ready": ("ready:ready", "Check that a node is ready, or wait until it is."),
         "doctor": ("doctor:doctor", "List problems and their remedies."),
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
         "dashboards": ("dashboards:dashboards", "Export Grafana dashboards and Prometheus alerts."),

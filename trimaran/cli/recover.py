@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 def recover(
     *,
-    data: Annotated[UserPath, Parameter(help="The stopped node's data directory.")],
+    data: Annotated[UserPath, Parameter(env_var="TRIMARAN_DATA", help="The stopped node's data directory.")],
     force: Annotated[bool, Parameter(help="Recover, instead of only describing the directory.")] = False,
     shard: Annotated[
         list[int] | None, Parameter(help="A data shard to recover from this node's replica. Repeatable.", negative=())

@@ -11,10 +11,11 @@ from typing import Annotated, Any
 
 from cyclopts import Parameter
 
+from trimaran.api.input.container import in_container
 from trimaran.api.input.values import format_size
-from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import UsageError
-from trimaran.node.config import FIELDS, LEGACY_SETTINGS, ConfigError, flag, load
+from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
+from trimaran.cli.terminal.output import UsageError, print_stderr
+from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, admin_key, flag, load
 
 
 def serve(**flags: Any) -> int:
@@ -35,9 +36,25 @@ def serve(**flags: Any) -> int:
     given = {name: value for name, value in flags.items() if value not in (None, False)}
     try:
         config = load(given, os.environ, file)
+        _check_startup_files(config)
     except ConfigError as error:
         raise UsageError(str(error)) from error
     return run(config)
+
+
+def _check_startup_files(config: Config) -> None:
+    """Check the admin key and the definitions file. Other commands load a node's settings without those files."""
+    from trimaran.api.access.sealing import REMEDY
+    from trimaran.node.serve import is_unsealed
+
+    if admin_key(config, os.environ) is not None and is_unsealed(config):
+        raise UsageError(f"the first admin key needs a seal key: {REMEDY}")
+    if config.apply is not None:
+        from trimaran.cli.definitions.reader import DefinitionsFile
+
+        if config.apply == STANDARD_INPUT:
+            raise UsageError("--apply needs a file, because a node does not read standard input")
+        DefinitionsFile(config.apply)
 
 
 def _import_structlog_without_rich() -> None:
@@ -120,4 +137,6 @@ def local(
         raise UsageError("--shards needs at least 3 nodes: try --nodes 6 --shards 2")
     if not 1 <= http_port <= 65_000:
         raise UsageError(f"--http-port {http_port}: choose from 1 to 65000")
+    if in_container():
+        print_stderr("warning: no published port reaches these nodes. For a container that the host can use, run serve")
     return asyncio.run(run_local(nodes, data, http_port, fresh=fresh, shards=shards, apply=apply))

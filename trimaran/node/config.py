@@ -21,6 +21,8 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 import msgspec
 
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
+from trimaran.api.input.admin_key import AdminKey, read_admin_key
+from trimaran.api.input.container import in_container
 from trimaran.api.input.proxy import Proxy, read_proxy
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
@@ -64,7 +66,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     node: Annotated[str, _setting("This node's name. It must be one of --peers.")] = "n1"
     data: Annotated[Path, _setting("The node's data directory.")] = Path("trimaran-data")
     http: Annotated[
-        str, _setting("HOST:PORT to listen on for clients. The host * means all interfaces, with IPv4 and IPv6.")
+        str,
+        _setting(
+            "HOST:PORT to listen on for clients. The host * means all interfaces, with IPv4 and IPv6. In the container "
+            "image, the default is *:7700, with --plain-http unless there is a certificate."
+        ),
     ] = "127.0.0.1:7700"
     raft: Annotated[
         str,
@@ -87,6 +93,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         ),
     ] = ""
     gateways: Annotated[int, _setting("Number of HTTP processes. Add one for each spare core.", ge=1, le=64)] = 1
+    apply: Annotated[
+        Path | None,
+        _setting(
+            "A definitions file to apply at each start, as `trimaran apply` does. The node is not ready before that. "
+            "It makes no change that needs a confirmation."
+        ),
+    ] = None
 
     store_bytes_max: Annotated[
         int,
@@ -215,6 +228,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         _setting("How long a stopping node waits for its push requests in flight.", ge=0, le=PUSH_TIMEOUT_MS_MAX),
     ] = 25_000
 
+    admin_key_file: Annotated[
+        Path | None,
+        _setting(
+            "File with an admin key, as ID:SECRET, that the node creates if the cluster has no access keys. The "
+            "variable TRIMARAN_ADMIN_KEY can hold the key instead."
+        ),
+    ] = None
     insecure_listen: Annotated[
         bool,
         # Without this setting, remote clients need an access key, and so are rejected until one exists.
@@ -305,6 +325,9 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None,
     given |= {name: (value, flag(name)) for name, value in flags.items()}
 
     values = {name: _convert(name, value, source) for name, (value, source) in given.items()}
+    if "http" not in values and in_container(environment or {}):
+        # A published port does not lead to the container's loopback address.
+        values = {"http": "*:7700", "plain_http": "https_cert" not in values} | values
     if not values.get("raft"):
         own = values.get("peers", {}).get(values.get("node", FIELDS["node"].default))
         values |= {"raft": own} if own else {}
@@ -330,6 +353,14 @@ def push_proxy(config: Config) -> Proxy | None:
     """Return the proxy for push requests, with its credentials. Raises `ConfigError`."""
     try:
         return read_proxy(config.push_proxy, config.push_proxy_credentials)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+
+
+def admin_key(config: Config, environment: Mapping[str, str]) -> AdminKey | None:
+    """Return the first admin key, if one is configured. Raises `ConfigError`."""
+    try:
+        return read_admin_key(environment, config.admin_key_file)
     except ValueError as error:
         raise ConfigError(str(error)) from None
 
@@ -387,7 +418,10 @@ def _check_exporter() -> None:
     with suppress(ModuleNotFoundError):
         if find_spec("opentelemetry.exporter.otlp.proto.http") is not None:
             return
-    raise ConfigError("--otlp-url needs OpenTelemetry: pip install '/path/to/trimaran[tracing]'")
+    remedy = "pip install '/path/to/trimaran[tracing]'"
+    if in_container():
+        remedy = "build an image with the extra `tracing`, as docs/operate/containers.md shows"
+    raise ConfigError(f"--otlp-url needs OpenTelemetry: {remedy}")
 
 
 def _check_peers(config: Config, raft: Address | None) -> None:

@@ -16,6 +16,7 @@ from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.input.addresses import Address
+from trimaran.api.input.container import in_container
 from trimaran.api.monitoring.metrics.routes import report_periodically
 from trimaran.api.native.overview.flow_history import FlowHistory
 from trimaran.api.native.overview.flow_recorder import FlowRecorder
@@ -35,7 +36,8 @@ from trimaran.cluster.runtime.process import (
 from trimaran.cluster.shards.controller import Controller
 from trimaran.cluster.shards.upkeep import Upkeep
 from trimaran.node import without_seal_key
-from trimaran.node.config import Config, push_proxy
+from trimaran.node.config import Config, admin_key, push_proxy
+from trimaran.node.definitions import StartupDefinitions
 from trimaran.node.notify import report_state
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
@@ -91,6 +93,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
             push_proxy=push_proxy(config),
             push_response_bytes=config.push_response_bytes,
             sns_certificate_url_for_dotnet=config.sns_certificate_url_for_dotnet,
+            admin_key=admin_key(config, os.environ),
+            applies_definitions=config.apply is not None,
         ),
         certificate,
         around,
@@ -104,8 +108,11 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     tasks.append(forever(collect_periodically()))
     if gateway.number == 0:
         tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
-        checker = SelfChecker(client, server.keys, config, gateway.derived_from, gateway.conversion_error)
-        tasks.append(forever(checker.run()))
+        definitions = StartupDefinitions(client, server, config)
+        checker = SelfChecker(
+            client, server.keys, config, gateway.derived_from, gateway.conversion_error, lambda: definitions.notices
+        )
+        tasks += [forever(checker.run()), forever(definitions.run())]
         tasks += [forever(Controller(client).run()), forever(Upkeep(client).run())]
     if gateway.number == 0 and gateway.unsealed:
         tasks.append(forever(_stop_at_access_key(client, config)))
@@ -142,12 +149,16 @@ def _connections_max(config: Config) -> tuple[int, int]:
     allowed = max(1, raise_descriptor_limit(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
     if allowed < config.connections_max:
         per_address = max(1, per_address * allowed // config.connections_max)
+        wanted = config.connections_max + OWN_DESCRIPTORS
+        remedy = f"ulimit -n {wanted}, or LimitNOFILE in a systemd unit"
+        if in_container():
+            remedy = f"docker run --ulimit nofile={wanted}, or ulimits in a Compose file"
         _log.warning(
             "connection limit lowered",
             connections_max=allowed,
             connections_per_address_max=per_address,
             cause="the limit of open files",
-            remedy=f"ulimit -n {config.connections_max + OWN_DESCRIPTORS}, or LimitNOFILE in a systemd unit",
+            remedy=remedy,
         )
     return allowed, per_address
 

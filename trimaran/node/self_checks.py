@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from trimaran.api.access.seal_check import check_seal_key
 from trimaran.api.access.sealing import SealError, fingerprint, read
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network.wire import Notice
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
 from trimaran.node.serve import TLS_FOLDER
@@ -29,7 +31,13 @@ class SelfChecker:
     """Runs one node's self-checks periodically."""
 
     def __init__(
-        self, client: ShardRouter, ring: KeyCache, config: Config, derived_from: bytes, conversion_error: str = ""
+        self,
+        client: ShardRouter,
+        ring: KeyCache,
+        config: Config,
+        derived_from: bytes,
+        conversion_error: str = "",
+        other_notices: Callable[[], list[Notice]] = list,
     ) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
         self._client = client
@@ -38,6 +46,7 @@ class SelfChecker:
         self._derived_from = derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
         self._conversion_error = conversion_error
+        self._other_notices = other_notices
         self._trouble: str | None = None
 
     async def run(self) -> None:
@@ -51,7 +60,8 @@ class SelfChecker:
     async def _report(self) -> None:
         storage_keys = await asyncio.to_thread(describe_keys, self._config, self._conversion_error)
         client = self._client
-        keys = (await self._ring.current(local=True)).keys.values()
+        key_set = await self._ring.current(local=True)
+        keys = list(key_set.keys.values()) if key_set.is_stored else []
         derives = bool(self._derived_from)
         seal = self._ring.seal_file
         checks = check_seal_key(seal, keys, client.status(), client.shard_0.self_checks(), derives_certificates=derives)
@@ -61,7 +71,7 @@ class SelfChecker:
                 _log.info("the seal key is correct now")
             else:
                 _log.error("wrong seal key: not ready", cause=checks.trouble, remedy=checks.notices[0].remedy)
-        notices = [*checks.notices, *self._reset.notices(self._config.node)]
+        notices = [*checks.notices, *self._reset.notices(self._config.node), *self._other_notices()]
         config = self._config
         options = (config.push_proxy, config.push_response_bytes)
         checks = msgspec.structs.replace(

@@ -16,6 +16,7 @@ CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
 START = commands(PAGE, "3. Start the nodes")
 CREATE_KEY = commands(PAGE, "4. Create the admin key", "keys create")
 SHOW_CLUSTER = commands(PAGE, "4. Create the admin key", "export")
+CHOOSE_KEY = commands("access-keys.md", "Configure the first key")
 
 SETTINGS = {
     "store_bytes_max": 128 * MIB,  # which makes log files of 1 MiB
@@ -86,6 +87,21 @@ async def start_nodes(site: Site, *machines: Machine) -> None:
     await asyncio.gather(*(site.run(START, on=machine) for machine in machines))
 
 
+async def _start_with_key_and_definitions(site: Site) -> None:
+    """Let all nodes create the first key and a queue at once. They keep those settings until their next start."""
+    await site.run(f"{CHOOSE_KEY}\necho '[queues.at-start]' > start.toml")
+    site.use_key((site.workstation.home / "admin.key").read_text().strip())
+    for machine in site.members:
+        await site.run(f"scp admin.key start.toml root@{machine.address}:/etc/trimaran/")
+        machine.configure(admin_key_file="/etc/trimaran/admin.key", apply="/etc/trimaran/start.toml")
+    await start_nodes(site, *site.members)
+    await site.run("trimaran ready --wait 60s\ntrimaran queues show at-start")
+    await site.ready(*site.members)
+    await site.run("trimaran queues delete at-start --yes")
+    for machine in site.members:
+        machine.configure(admin_key_file=None, apply=None)
+
+
 async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool = True) -> None:
     """Deploy the release under test, or an earlier release that is to be upgraded."""
     await prepare_cluster(site)
@@ -94,11 +110,14 @@ async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool
         machine.configure(raft=machine.raft, http=f"0.0.0.0:{HTTP_PORT}")  # older releases do not know `*`
         if not knows_plain_http:
             machine.configure(plain_http=None)
-    await start_nodes(site, *site.members)
-    await site.ready(*site.members)
-    first = site.members[0]
-    first.install(site.release, is_under_test=True)  # the manual describes the commands of today
-    site.use_key(created_key(await site.run(CREATE_KEY, on=first)))
-    first.install(release or site.release, is_under_test=not release)
+    if not release and site.has_ca and level_of(site.release) > PUSH_LEVEL:
+        await _start_with_key_and_definitions(site)
+    else:
+        await start_nodes(site, *site.members)
+        await site.ready(*site.members)
+        first = site.members[0]
+        first.install(site.release, is_under_test=True)  # the manual describes the commands of today
+        site.use_key(created_key(await site.run(CREATE_KEY, on=first)))
+        first.install(release or site.release, is_under_test=not release)
     await site.run(SHOW_CLUSTER, {"ID:SECRET": site.key}, codes=(0, 1) if release else (0,))
     site.is_upgraded, site.level = not release, level_of(release or site.release)

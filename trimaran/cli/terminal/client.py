@@ -7,7 +7,7 @@ from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
-from trimaran.cli.terminal.saved_key import saved_key
+from trimaran.cli.terminal.saved_key import missing_key_remedy, saved_key
 from trimaran.client import errors
 from trimaran.client.background import in_background
 
@@ -33,7 +33,6 @@ REMEDIES = {
     "schedule-not-found": "List the schedules: trimaran schedules",
     "push-target-not-found": "Set one: trimaran push set {name} URL",
     "managed-by-sns": "Change it through SNS, or delete it with its queue: trimaran topics unsubscribe TOPIC NAME",
-    "unauthorized": "Set TRIMARAN_KEY to ID:SECRET, or save a key with `trimaran keys create --save`",
 }
 """Remedies that name a command, to replace those that name an HTTP request. `name` is the queue, topic or schedule."""
 
@@ -50,6 +49,8 @@ class Refused(CommandError):
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
             if slug.endswith("-not-found"):
                 problem["detail"] = f"{name}, in {problem['field']}" if is_step else name
+        elif slug == "unauthorized" and "HTTP Basic" in str(problem.get("remedy", "HTTP Basic")):
+            problem = problem | {"remedy": missing_key_remedy()}
         super().__init__(explain(status, problem))
         self.status = status
         self.problem = problem

@@ -6,6 +6,8 @@ import base64
 import os
 from pathlib import Path
 
+from trimaran.api.input.admin_key import FILE_VARIABLE, AdminKey, read_admin_key
+from trimaran.api.input.container import in_container
 from trimaran.api.input.text import decode_text
 from trimaran.cli.terminal.output import CommandError, UsageError
 from trimaran.storage.base.private_files import write_atomically
@@ -29,6 +31,8 @@ def saved_key() -> str | None:
     """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
     text = os.environ.get(VARIABLE, "").strip()
     source = VARIABLE
+    if not text and (first := _admin_key()):
+        return f"{first.id}:{first.secret}"
     if not text:
         source = str(key_file())
         try:
@@ -43,6 +47,22 @@ def saved_key() -> str | None:
     return text
 
 
+def _admin_key() -> AdminKey | None:
+    """Return the first admin key in a node's environment, so that commands work in the node's container."""
+    file = os.environ.get(FILE_VARIABLE, "").strip()
+    try:
+        return read_admin_key(os.environ, Path(file) if file else None)
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+
+
+def missing_key_remedy() -> str:
+    """Say how to give a key to a command."""
+    if in_container():
+        return f"Set {VARIABLE} to ID:SECRET; docker exec and docker compose exec pass it on with -e {VARIABLE}"
+    return f"Set {VARIABLE} to ID:SECRET, or save a key with `trimaran keys create --save`"
+
+
 def check_can_save(*, force: bool) -> None:
     """Raise `CommandError` if `save` would fail. Call it before the key is created."""
     path = key_file()
@@ -53,7 +73,8 @@ def check_can_save(*, force: bool) -> None:
         )
     folder = next(each for each in path.absolute().parents if os.path.lexists(each))
     if path.is_dir() or not folder.is_dir() or not os.access(folder, os.W_OK | os.X_OK):
-        raise CommandError(f"{path} cannot be written. No key was created.\nLeave out --save, or set XDG_CONFIG_HOME.")
+        other = f"and export the key as {VARIABLE} on the host" if in_container() else "or set XDG_CONFIG_HOME"
+        raise CommandError(f"{path} cannot be written. No key was created.\nLeave out --save, {other}.")
 
 
 def save(key_id: str, secret: str, *, force: bool = False) -> Path:

@@ -1,0 +1,67 @@
+"""`trimaran ready`: a health check for containers, which have no curl."""
+
+from __future__ import annotations
+
+import json
+import time
+import urllib.error
+import urllib.request
+from http.client import HTTPException
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.cli.terminal.ca import tls_context
+from trimaran.cli.terminal.output import DEFAULT_URL, Duration, Exit, UsageError, print_line, printable
+
+POLL_S = 0.2
+TIMEOUT_S = 2.0
+
+
+def ready(
+    *,
+    wait: Annotated[Duration, Parameter(help="Keep checking for this long.")] = 0,
+    url: Annotated[
+        str, Parameter(env_var="TRIMARAN_URL", help="URLs of one or more nodes, comma-separated.")
+    ] = DEFAULT_URL,
+) -> int:
+    """Check that a node is ready to serve. With several URLs, one ready node is enough. It needs no access key.
+
+    ```
+    trimaran ready
+    trimaran ready --wait 60s && pytest
+    ```
+
+    Exit code 1: no node is ready. Docker expects that code from a health check.
+    """
+    urls = [each.strip().rstrip("/") for each in url.split(",") if each.strip()]
+    if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
+        raise UsageError(f"--url {printable(url)}: give one or more URLs with their scheme, such as {DEFAULT_URL}")
+    deadline_s = time.monotonic() + wait / 1000
+    while True:
+        lines = []
+        for each in urls:
+            if (reason := _why_not_ready(each)) is None:
+                print_line(printable(f"{each} is ready"))
+                return Exit.DONE
+            lines.append(f"{each} is not ready: {reason}")
+        if time.monotonic() >= deadline_s:
+            print_line("\n".join(map(printable, lines)))
+            return Exit.FAILED
+        time.sleep(POLL_S)
+
+
+def _why_not_ready(url: str) -> str | None:
+    # This runs every few seconds, and importing the usual client would triple its CPU time.
+    secure = [urllib.request.HTTPSHandler(context=tls_context())] if url.startswith("https:") else []
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), *secure)
+    try:
+        opener.open(f"{url}/readyz?verbose=1", timeout=TIMEOUT_S).close()
+    except urllib.error.HTTPError as response:
+        try:
+            return "; ".join(json.load(response)["troubles"])
+        except (OSError, HTTPException, ValueError, LookupError, TypeError):
+            return f"HTTP {response.code}"
+    except (OSError, HTTPException, ValueError) as error:
+        return str(getattr(error, "reason", error))
+    return None
