@@ -35,6 +35,7 @@ EVERYTHING = {
     "serviceMonitor": {"enabled": True, "keySecret": "monitor", "labels": {"release": "prometheus"}},
     "networkPolicy": {"enabled": True},
     "storageKey": {"existingSecret": "storage-key"},
+    "adminKey": {"existingSecret": "admin-key"},
     "shardPorts": 4,
     "podLabels": {"team": "a", "app.kubernetes.io/name": "ignored"},
     "tolerations": [{"key": "queues", "operator": "Exists"}],
@@ -65,6 +66,15 @@ def prepare(objects, root, pod="trimaran-1"):
     subprocess.run(command, env=os.environ | variables(init, pod), check=True, timeout=60)
     environment = {name: relocated(value, root) for name, value in variables(node, pod).items()}
     return load({}, environment, root / "etc/trimaran/config/trimaran.toml")
+
+
+def test_helm_gives_the_admin_key_to_the_node_only(objects, tmp_path):
+    _, node, backup = containers_of(objects)
+    (mount,) = (each for each in node["volumeMounts"] if each["name"] == "admin-key")
+    (volume,) = (each for each in pod_of(objects)["spec"]["volumes"] if each["name"] == "admin-key")
+    assert volume["secret"]["secretName"] == "admin-key"
+    assert prepare(objects, tmp_path).admin_key_file == Path(relocated(mount["mountPath"], tmp_path), "admin.key")
+    assert "admin" not in json.dumps(backup) + json.dumps(render({})[SET])
 
 
 @pytest.mark.parametrize(

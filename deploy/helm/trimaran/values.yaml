@@ -19,6 +19,10 @@ https:
 # Serve clients without TLS, behind a service mesh or on a trusted network. Nodes always use TLS with each other.
 plainHttp: false
 
+adminKey:
+  # A Secret with admin.key, which holds ID:SECRET. The nodes create that admin key if the cluster has no access keys.
+  existingSecret: ""
+
 sealKey:
   # A Secret with seal.key. By default the chart creates one, and keeps it across upgrades and after an uninstall.
   # Set this if a tool renders the chart without access to the cluster, as Argo CD does.

@@ -28,6 +28,10 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{ (.Values.storageKey).existingSecret | default "" }}
 {{- end }}
 
+{{- define "trimaran.adminKeySecret" -}}
+{{ (.Values.adminKey).existingSecret | default "" }}
+{{- end }}
+
 {{/* The shard ports, as a JSON array. A service mesh carries only the ports that are declared. */}}
 {{- define "trimaran.shardPorts" -}}
 {{ untilStep 7801 (add 7801 .Values.shardPorts | int) 1 | toJson }}

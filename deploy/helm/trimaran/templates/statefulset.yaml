@@ -2,6 +2,7 @@
 {{- $scheme := include "trimaran.scheme" . | upper }}
 {{- $backup := and .Values.backup.enabled .Values.backup }}
 {{- $storageKey := include "trimaran.storageKeySecret" . }}
+{{- $adminKey := include "trimaran.adminKeySecret" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -66,6 +67,11 @@ spec:
       containers:
         - name: node
           {{- include "trimaran.container" . | nindent 10 }}
+            {{- if $adminKey }}
+            # As a variable, this setting also gives the key to the commands that you run with `kubectl exec`.
+            - name: TRIMARAN_ADMIN_KEY_FILE
+              value: /etc/trimaran/admin/admin.key
+            {{- end }}
           ports:
             - {name: api, containerPort: 7700}
             - {name: raft, containerPort: 7800}
@@ -108,6 +114,9 @@ spec:
             {{- if $storageKey }}
             - {name: storage-key, mountPath: /etc/trimaran/storage, readOnly: true}
             {{- end }}
+            {{- if $adminKey }}
+            - {name: admin-key, mountPath: /etc/trimaran/admin, readOnly: true}
+            {{- end }}
             {{- if and $backup .Values.maintenance }}
             {{- include "trimaran.backupMounts" . | nindent 12 }}
             {{- end }}
@@ -123,6 +132,9 @@ spec:
         - {name: seal, secret: {secretName: {{ include "trimaran.sealKeySecret" . | quote }}, defaultMode: 288}}
         {{- with $storageKey }}
         - {name: storage-key, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+        {{- end }}
+        {{- with $adminKey }}
+        - {name: admin-key, secret: {secretName: {{ quote . }}, defaultMode: 288}}
         {{- end }}
         {{- with .Values.https.existingSecret }}
         - {name: https, secret: {secretName: {{ quote . }}, defaultMode: 288}}
