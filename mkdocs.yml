@@ -32,6 +32,7 @@ nav:
   - Start:
       - start/quickstart.md
       - start/webhooks.md
+      - start/docker.md
       - start/examples.md
       - start/concepts.md
       - start/guarantees.md

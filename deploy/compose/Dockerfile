@@ -14,9 +14,9 @@ RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --n
 
 FROM python:3.11-slim
 # A new volume inherits the owner of the directory on which it is mounted.
-RUN useradd --system --uid 7700 --no-create-home trimaran && install --directory --owner trimaran --mode 700 /data /keys
+RUN useradd --system --uid 7700 --no-create-home trimaran && install --directory --owner trimaran --mode 700 /data /keys /backups
 COPY --from=build /opt/trimaran /opt/trimaran
-ENV PATH=/opt/trimaran/bin:$PATH TRIMARAN_DATA=/data PYTHONUNBUFFERED=1 PYTHONSAFEPATH=1
+ENV PATH=/opt/trimaran/bin:$PATH TRIMARAN_DATA=/data TRIMARAN_IN_CONTAINER=true PYTHONUNBUFFERED=1 PYTHONSAFEPATH=1
 USER trimaran
 WORKDIR /data
 VOLUME /data

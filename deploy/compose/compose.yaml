@@ -1,38 +1,43 @@
-# Three nodes on one machine, for evaluation and development. For three machines, run one service on each.
+# Three nodes on one machine, for evaluation and development. See docs/operate/containers.md.
 #
-#   docker compose -f deploy/compose/compose.yaml up --build --wait
-#   docker compose -f deploy/compose/compose.yaml exec n1 trimaran keys create --role admin
-#   export TRIMARAN_KEY=ID:SECRET                               # as printed above; boto3 and other AWS clients use the same pair
-#   curl -s --user $TRIMARAN_KEY localhost:7700/v1/cluster
-#   docker compose -f deploy/compose/compose.yaml kill n1       # nothing is lost
+#   export COMPOSE_FILE=deploy/compose/compose.yaml
+#   export TRIMARAN_KEY=LOCALDEVELOPMENT:$(openssl rand -hex 16)
+#   docker compose up --build --wait
+#   curl --fail --user $TRIMARAN_KEY localhost:7700/v1/cluster
+#   docker compose kill n1
+#   docker compose exec n2 trimaran cluster
 #
-# Requests from the host are not loopback requests inside a container, so only `exec` works without an access key.
-# Nodes authenticate each other with the seal key, which the `keys` service creates if it is missing. With several
-# machines, copy it to each. HTTP is not encrypted, and its ports are published only on the host's loopback address.
-# To encrypt the stored messages, add -f deploy/compose/encrypted.yaml.
+# TRIMARAN_KEY becomes the admin key of a new cluster, so keep it for as long as the volumes. Without any key, the nodes
+# refuse all requests from the host. HTTP is not encrypted, and its ports are published only on the host's loopback.
 
 name: trimaran
 
 x-image: &image
   image: trimaran
+  pull_policy: never # the service `keys` builds the image
   init: true
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
+# All settings are variables, because `docker compose run` replaces the command.
+x-environment: &environment
+  TRIMARAN_HTTP: 0.0.0.0:7700
+  TRIMARAN_PLAIN_HTTP: "true" # ports are published to this machine only; for others, see docs/operate/tls.md
+  TRIMARAN_RAFT: 0.0.0.0:7800 # data shards use 7801 to 7816
+  TRIMARAN_PEERS: n1=n1:7800,n2=n2:7800,n3=n3:7800
+  TRIMARAN_SEAL_KEY: /keys/seal.key
+  TRIMARAN_ADMIN_KEY: ${TRIMARAN_KEY:-}
+  TRIMARAN_PUSH_ALLOW: ${TRIMARAN_PUSH_ALLOW:-} # export it to turn on HTTP push, for example as public,10.2.0.0/16
+  # For commands. The container of `docker compose run` has no node of its own, so they try the others next.
+  TRIMARAN_URL: http://127.0.0.1:7700,http://n1:7700,http://n2:7700,http://n3:7700
+  TRIMARAN_KEY: ${TRIMARAN_KEY:-}
+
 x-node: &node
   <<: *image
-  pull_policy: never # the service `keys` builds the image
   depends_on:
     keys: {condition: service_completed_successfully}
-  environment:
-    TRIMARAN_HTTP: 0.0.0.0:7700
-    TRIMARAN_PLAIN_HTTP: "true" # ports are published to this machine only; for others, see docs/operate/tls.md
-    TRIMARAN_RAFT: 0.0.0.0:7800 # data shards use 7801 to 7816; across machines, publish those along with this port
-    TRIMARAN_PEERS: n1=n1:7800,n2=n2:7800,n3=n3:7800
-    TRIMARAN_SEAL_KEY: /keys/seal.key
-    TRIMARAN_PUSH_ALLOW: ${TRIMARAN_PUSH_ALLOW:-} # export it to turn on HTTP push, for example as public,10.2.0.0/16
-  healthcheck:
+  healthcheck: # like `trimaran ready`, with a third of its CPU time
     test: [CMD, python, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:7700/readyz', timeout=2)"]
     interval: 5s
     timeout: 3s
@@ -42,33 +47,37 @@ x-node: &node
   restart: always
   # Time to hand over leadership and finish the requests in flight.
   stop_grace_period: 30s
-  ulimits:
-    nofile: 65536
 
 services:
+  # Creates the key files that are missing. Nodes authenticate each other with the seal key.
   keys:
     <<: *image
     build: # only here: services that build the same tag concurrently can fail
       context: ../..
       dockerfile: deploy/compose/Dockerfile
     entrypoint: [sh, -c]
-    command: ["test -e seal.key || trimaran keys seal-key seal.key"]
+    command:
+      - |
+        set -e
+        test -e seal.key || trimaran keys seal-key seal.key
+        test -z "$$ENCRYPTED" || test -e storage.key || trimaran encryption new-key storage.key
+        test -z "$$BACKED_UP" || test -e backup.key || trimaran backup key backup.key
     working_dir: /keys
     network_mode: none
     volumes: ["keys:/keys"]
   n1:
     <<: *node
-    command: [serve, --node, n1]
+    environment: {<<: *environment, TRIMARAN_NODE: n1}
     ports: ["127.0.0.1:7700:7700"]
     volumes: ["n1:/data", "keys:/keys:ro"]
   n2:
     <<: *node
-    command: [serve, --node, n2]
+    environment: {<<: *environment, TRIMARAN_NODE: n2}
     ports: ["127.0.0.1:7701:7700"]
     volumes: ["n2:/data", "keys:/keys:ro"]
   n3:
     <<: *node
-    command: [serve, --node, n3]
+    environment: {<<: *environment, TRIMARAN_NODE: n3}
     ports: ["127.0.0.1:7702:7700"]
     volumes: ["n3:/data", "keys:/keys:ro"]
 

@@ -1,9 +1,10 @@
 # Adds storage encryption to compose.yaml (docs/operate/encryption.md). Once you have used it, always give both files:
 #
-#   docker compose -f deploy/compose/compose.yaml -f deploy/compose/encrypted.yaml up --build --wait
-#   docker compose -f deploy/compose/compose.yaml -f deploy/compose/encrypted.yaml cp n1:/keys/storage.key .
+#   export COMPOSE_FILE=deploy/compose/compose.yaml:deploy/compose/encrypted.yaml
+#   docker compose up --build --wait
+#   (umask 077; docker compose run --rm -T keys 'tar -c *.key' > ~/trimaran-keys.tar)
 #
-# Keep that copy. Without the key, which is in the volume `keys`, the other volumes cannot be read.
+# Keep that copy. Without the storage key, which is in the volume `keys`, the other volumes cannot be read.
 
 x-node: &node
   environment:
@@ -11,11 +12,7 @@ x-node: &node
 
 services:
   keys:
-    command:
-      - |
-        set -e
-        test -e seal.key || trimaran keys seal-key seal.key
-        test -e storage.key || trimaran encryption new-key storage.key
+    environment: {ENCRYPTED: "true"}
   n1: *node
   n2: *node
   n3: *node

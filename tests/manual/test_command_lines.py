@@ -14,7 +14,7 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SHELL_LANGUAGES = {"", "sh", "bash", "shell", "console", "text", "ini"}
 _COMMAND = re.compile(
     r"""(?:^\s*(?:\$\ )? | [|;&]\s+ | \$\( | ^ExecStart=)
-    (?:\w+=\S+\ | sudo\ -u\ \w+\ | docker\ compose\ .*\ exec\ \w+\ )*
+    (?:\w+=\S+\ | sudo\ -u\ \w+\ | docker\ (?:compose\ (?:.*\ )?)?exec\ \w+\ )*
     (?:[\w./]*/bin/)?trimaran\ (?=(.*))""",
     re.VERBOSE,
 )
@@ -71,6 +71,7 @@ def test_manual_command_lines_parse() -> None:
         "1. Step\n\n    ```sh\n    KEY=1 trimaran cluster add n4 | cat\n    ```",
         "Text\n\n    $ sudo -u trimaran trimaran recover --data d \\\n      --forse\n",
         "```ini\nExecStart=/opt/trimaran/bin/trimaran serve --konfig file\n```",
+        "```sh\ndocker exec trimaran trimaran reddy\n```",
         "```\ntrue && trimaran docter\n```",
     ],
 )

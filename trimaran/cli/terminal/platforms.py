@@ -20,7 +20,8 @@ def check_platform(tokens: Sequence[str]) -> None:
     if system != "linux" and not commands.isdisjoint(NEED_LINUX):
         raise UsageError(
             "nodes need Linux. Run three in containers instead; in a clone of Trimaran: "
-            "docker compose -f deploy/compose/compose.yaml up --build"
+            "export TRIMARAN_KEY=LOCALDEVELOPMENT:$(openssl rand -hex 16) && "
+            "docker compose -f deploy/compose/compose.yaml up --build --wait"
         )
     if system == "win32" and not commands.isdisjoint(NOT_ON_WINDOWS):
         raise UsageError(f"`{tokens[0]}` does not run on Windows: use WSL, Linux or macOS")

@@ -1,0 +1,11 @@
+# Lets n1 of compose.yaml apply a definitions file when it starts. See docs/operate/containers.md.
+
+services:
+  n1:
+    environment:
+      TRIMARAN_APPLY: /etc/trimaran/queues.toml
+    volumes:
+      - type: bind
+        source: ${TRIMARAN_APPLY:?export it as the absolute path of your definitions file}
+        target: /etc/trimaran/queues.toml
+        read_only: true
