@@ -50,15 +50,11 @@ def test_installation_is_recognized_in_source_code(source):
 def test_pytest_never_installs():
     files = [path for folder in ("tests", "benchmarks/checks") for path in (ROOT / folder).rglob("*.py")]
     found = {str(path.relative_to(ROOT)) for path in files if installs(path.read_text())}
-    # `installing.py` installs this project into temporary environments, without a package index.
-    allowed = {
-        "tests/installer.py",
-        "tests/containers/bootstrap.py",
-        "tests/test_setup.py",
-        "tests/deploy/installing.py",
-    }
+    # These install into temporary environments, without a package index.
+    offline = {"tests/deploy/installing.py", "tests/deploy/test_locked_installs.py"}
+    allowed = {"tests/installer.py", "tests/containers/bootstrap.py", "tests/test_setup.py", *offline}
     assert found == allowed, "add the program to tests/programs.py, and call `programs.need` in the test"
-    assert '"--no-index"' in (ROOT / "tests/deploy/installing.py").read_text()
+    assert all('"--no-index"' in (ROOT / name).read_text() for name in offline)
 
 
 @pytest.fixture
