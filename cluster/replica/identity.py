@@ -44,6 +44,10 @@ class IdentityError(Exception):
     """The data directory belongs to another node or cluster, or is unusable. The message is meant for the operator."""
 
 
+class WrongNodeError(IdentityError):
+    """The data directory belongs to a node with another name."""
+
+
 class Identity(msgspec.Struct, frozen=True):
     """The contents of `identity.json`.
 
@@ -112,5 +116,5 @@ def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Ide
         raise IdentityError(f"the data directory {directory} cannot be used: {error.strerror}") from error
     identity = read(directory)
     if identity.node != node:
-        raise IdentityError(f"{directory} holds the data of node {identity.node}, but this is --node {node}")
+        raise WrongNodeError(f"{directory} holds the data of node {identity.node}, but this is --node {node}")
     return identity

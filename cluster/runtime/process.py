@@ -17,12 +17,18 @@ from math import inf
 from typing import Any, NoReturn
 
 import structlog
+from structlog.typing import EventDict, Processor
+
+from trimaran.cluster.runtime.journal import is_journal, with_priority
 
 PR_SET_PDEATHSIG = 1
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
 REUSED_BYTES = 16 * 1024 * 1024
 """Freed memory that a process keeps for reuse. It is enough for the copies of a few large batches."""
+
+EXIT_INVALID_SETTINGS = 2
+"""Exit code if a setting, or a key or certificate that it names, is unusable. A restart will not help."""
 
 EXIT_FAILED = 70
 """Exit code after an internal error (EX_SOFTWARE)."""
@@ -83,7 +89,7 @@ def configure_logging(log_format: str, level: str, **context: Any) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,
-            renderer,
+            _for_journal(renderer) if is_journal() else renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.getLevelName(level.upper())),
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
@@ -91,6 +97,13 @@ def configure_logging(log_format: str, level: str, **context: Any) -> None:
     )
     structlog.contextvars.bind_contextvars(**context)
     logging.lastResort = _LibraryWarnings(logging.WARNING)
+
+
+def _for_journal(renderer: Processor) -> Processor:
+    def render(logger: object, method: str, event: EventDict) -> str:
+        return with_priority(event["level"], str(renderer(logger, method, event)))
+
+    return render
 
 
 class _LibraryWarnings(logging.Handler):

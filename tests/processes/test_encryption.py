@@ -100,7 +100,7 @@ async def test_node_whose_key_is_lost_warns_stops_unchanged_and_is_restored_unde
         await stop(node)
         before = files_of(node.directory)
         node.start()
-        assert await asyncio.to_thread(node.process.wait) == 1
+        assert await asyncio.to_thread(node.process.wait) == 2
         assert f"encrypted with the key {lost.id}" in node.log.read_text()
         assert lost.id in await trimaran("recover", "--data", node.directory, code=1)
         assert files_of(node.directory) == before

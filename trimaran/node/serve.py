@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import socket
 import sys
 from functools import partial
@@ -23,8 +24,8 @@ from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
-from trimaran.node import derived_tls, storage_keys, without_seal_key
-from trimaran.node.config import TLS_FILES, Config, shard_ports
+from trimaran.node import derived_tls, start_failures, storage_keys, without_seal_key
+from trimaran.node.config import TLS_FILES, Config, ConfigError, shard_ports
 from trimaran.node.notify import Notifier
 from trimaran.node.replicas import DataReplicas, replica_child
 from trimaran.storage.base.key_file import StorageKeyError, record_location
@@ -104,6 +105,8 @@ def is_unsealed(config: Config) -> bool:
 def serve(config: Config) -> int:
     """Run a node until it is stopped. Returns its exit code."""
     configure_logging(config.log_format, config.log_level, node=config.node, process="supervisor")
+    if not sys.stderr.isatty():  # a node in a terminal ends with that terminal
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the child processes inherit this
     try:
         outdated = storage_keys.check_keys(config)
         if not config.data.exists():
@@ -111,7 +114,7 @@ def serve(config: Config) -> int:
         identity = claim_directory(config.data, config.node, config.members)
         _check_ports(config)
         if not config.raft and read_layout(config.data).shard_map.shards:
-            raise IdentityError(f"{config.data} has data shards, which need a Raft address: add --raft HOST:PORT")
+            raise ConfigError(f"{config.data} has data shards, which need a Raft address: add --raft HOST:PORT")
         check_replica_ports(config)
         ensure_private_folder(config.data / "shard-0")
         (config.data / "shard-0").chmod(0o700)  # access to its socket gives full control
@@ -119,9 +122,9 @@ def serve(config: Config) -> int:
             make(seal_key(config))  # only a single node creates its own, since a cluster's nodes must share one
         unsealed = is_unsealed(config)
         derived_from = check_certificates(config, unsealed)
-    except (IdentityError, SealError, StorageKeyError, TlsError, OSError) as error:
+    except (ConfigError, IdentityError, SealError, StorageKeyError, TlsError, OSError) as error:
         sys.stderr.write(f"trimaran: {error}\n")
-        return 1
+        return start_failures.exit_code(error)
     record_location(config.data, config.storage_key)
     _log.info("node starting", http=config.http, data=str(config.data))
     if unsealed:
@@ -183,7 +186,7 @@ def _check_ports(config: Config) -> None:
 
 
 def check_replica_ports(config: Config) -> None:
-    """Raise `OSError` if the node would take the port of one of its data replicas, which could then never start."""
+    """Raise `ConfigError` if the node would take the port of a data replica, which could then never start."""
     layout = read_layout(config.data)
     owners = {layout.shard_map.replicas[name]: name for name in layout.replicas_on(config.node)}
     if not (owners and config.raft):
@@ -193,11 +196,14 @@ def check_replica_ports(config: Config) -> None:
         is_same_host = address.host == raft.host or not _WILDCARDS.isdisjoint((address.host, raft.host))
         if is_same_host and address.port in owners:
             shard = shard_of(owners[address.port])
-            raise OSError(f"{flag} {address}: this node's replica of shard {shard} has that port: choose another")
+            raise ConfigError(f"{flag} {address}: this node's replica of shard {shard} has that port: choose another")
 
 
 def _check_free(flag: str, address: Address) -> None:
-    """Raise `OSError` if the address is in use. Gateways bind with SO_REUSEPORT, so they would not notice."""
+    """Raise `OSError` if the address is in use. Gateways bind with SO_REUSEPORT, so they would not notice.
+
+    Raises `ConfigError` if the node can never listen there.
+    """
     try:
         for host in listening_hosts(address.host):
             for family, _, _, _, resolved in socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM):
@@ -208,7 +214,8 @@ def _check_free(flag: str, address: Address) -> None:
                     probe.bind(resolved)
     except (OSError, UnicodeError) as error:
         cause = error.strerror if isinstance(error, OSError) else "the host name is invalid"
-        raise OSError(f"{flag} {address}: cannot listen there: {cause}") from error
+        kind = ConfigError if isinstance(error, PermissionError | UnicodeError) else OSError
+        raise kind(f"{flag} {address}: cannot listen there: {cause}") from error
 
 
 def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ReplicaConfig:

@@ -116,7 +116,7 @@ def test_node_does_not_take_the_port_of_its_data_replica(
     tmp_path: Path, raft: str, http: str, flag: str | None
 ) -> None:
     place(tmp_path, ShardMap(shards={1: DataShard({"n1.1.1": 7801, "n2.1.1": 7802})}))
-    refused = pytest.raises(OSError, match=f"{flag} .*replica of shard 1 has that port") if flag else nullcontext()
+    refused = pytest.raises(ConfigError, match=f"{flag} .*replica of shard 1 has that port") if flag else nullcontext()
     with refused:
         check_replica_ports(load({"node": "n1", "data": str(tmp_path), "raft": raft, "http": http}))
 

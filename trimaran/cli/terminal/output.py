@@ -12,6 +12,7 @@ from cyclopts import Parameter, Token
 
 from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.api.input.values import parse_duration_ms
+from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
 UNFOLDED_NAME_MAX = 32
@@ -60,6 +61,10 @@ class UsageError(CommandError):
     code = Exit.USAGE
 
 
+_LEVELS = {"trimaran": "error", "warning": "warning"}
+"""The log level of a message on standard error, by its first word."""
+
+
 def print_line(text: str = "") -> None:
     """Print a line to standard output."""
     sys.stdout.write(f"{text}\n")
@@ -67,6 +72,8 @@ def print_line(text: str = "") -> None:
 
 def print_stderr(text: str) -> None:
     """Print progress, a warning or an error to standard error."""
+    if is_journal():
+        text = with_priority(_LEVELS.get(text.partition(": ")[0], "info"), text)
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()
 

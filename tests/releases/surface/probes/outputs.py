@@ -48,6 +48,8 @@ for line in COMMANDS.strip().splitlines():
         code = cli.run([*line.split(), "--json"])
     printed = [json.loads(text) for text in output.getvalue().splitlines()]
     surface[f"trimaran {line} --json"] = {"exit code": code, "provides": sorted({*fields(printed)})}
+line = "serve --data unused --storage-key missing.key"
+surface[f"trimaran {line}"] = {"exit code": cli.run(line.split())}
 os.environ["TRIMARAN_KEY"] = "malformed"  # It is refused only if it is read.
 surface["$TRIMARAN_KEY"] = {"exit code": cli.run(["keys", "list"])}
 json.dump(surface, sys.stdout)

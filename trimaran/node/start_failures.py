@@ -1,0 +1,27 @@
+"""Tells invalid settings from the failures at start that can pass, so that a service manager retries only those."""
+
+from __future__ import annotations
+
+import ssl
+
+from trimaran.api.access.sealing import SealError
+from trimaran.cluster.network.tls import TlsError
+from trimaran.cluster.replica.identity import WrongNodeError
+from trimaran.cluster.runtime.process import EXIT_INVALID_SETTINGS
+from trimaran.node.config import ConfigError
+from trimaran.storage.base.key_file import StorageKeyError
+
+_VALIDITY_ERRORS = (9, 10)
+"""OpenSSL's codes for a certificate that is not valid yet, or has expired. The clock may still be wrong."""
+
+
+def exit_code(error: Exception) -> int:
+    """Return 2 if the operator must change a setting or a file that it names, and otherwise 1.
+
+    A port may become free, an address or a host name may appear, and the data directory may be mounted late.
+    """
+    cause = error.__cause__
+    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _VALIDITY_ERRORS:
+        return 1
+    is_invalid = isinstance(error, ConfigError | SealError | StorageKeyError | TlsError | WrongNodeError)
+    return EXIT_INVALID_SETTINGS if is_invalid else 1
