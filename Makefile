@@ -11,7 +11,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Every target needs Linux, except for these.
 PORTABLE := help lint docs lock clean $(VENV)/%
 # These targets create network namespaces and mounts.
-PRIVILEGED := $(if $(filter test test-extended test-seeds chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
+PRIVILEGED := $(if $(filter test test-extended test-seeds test-containers chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
 # The volume hides the checkout's own .venv, which is for another system.
 define USE_A_CONTAINER
 This target needs Linux. Run it in a container:

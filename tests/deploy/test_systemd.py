@@ -1,30 +1,35 @@
-"""The systemd units are valid and allow what a node does, and a node notifies systemd of its state."""
+"""The systemd units are valid, and a node notifies systemd of its state. `make test-containers` runs them."""
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
+from collections import defaultdict
 from contextlib import closing
 from pathlib import Path
 
-import boto3
 import pytest
-from moto.server import ThreadedMotoServer
 
-from tests.deploy.units import UNITS, command, settings, traced, violations
-from tests.manual.test_command_lines import parse
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, Node, eventually
-from trimaran.cli.main import run
+from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster
 from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
 from trimaran.node.config import Config
 from trimaran.node.notify import Notifier
 from trimaran.node.serve import STOP_MARGIN_S
 
 needs_systemd = pytest.mark.needs("systemd-analyze")
-needs_strace = pytest.mark.needs("strace")
+UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
 NAMES = sorted(path.name for path in UNITS.iterdir())
+
+
+def settings(unit: str) -> dict[str, list[str]]:
+    """Return every value of each setting, in order."""
+    found = defaultdict(list)
+    for name, value in re.findall(r"^(\w+)=(.*)$", (UNITS / unit).read_text().replace("\\\n", " "), re.MULTILINE):
+        found[name].append(value)
+    return found
 
 
 class ServiceManager:
@@ -120,98 +125,3 @@ async def test_notify_reports_a_node_without_a_quorum_as_started_but_not_ready(t
             first.kill()
             second.kill()
     assert manager.lines.count("READY=1") == 1
-
-
-@needs_systemd
-@needs_strace
-@pytest.mark.extended
-@pytest.mark.processes
-async def test_node_unit_allows_everything_that_a_node_does(tmp_path):
-    cluster = Cluster(tmp_path, 2)
-    cluster.start_timeout_s = 180
-    node, trace = cluster.nodes["n1"], tmp_path / "trace"
-    node.prefix = traced(trace)
-    for each in cluster.nodes.values():  # so that the resolver runs
-        each.argv = [argument.replace("127.0.0.1", "localhost") for argument in each.argv]
-    async with cluster:
-        await cluster.ok("n1", "PUT", "/v1/queues/q", {})
-        # A request of this size is decoded by a child process.
-        await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"messages": [{"body": "x" * 200_000}] * 25})
-        await cluster.ok("n1", "POST", "/v1/queues/q/receive", {})
-        for path in ("/metrics", "/console", "/v1/problems"):
-            async with cluster.http.get(node.url + path) as response:
-                assert response.status == 200
-        await cluster.ok("n1", "POST", "/v1/keys", {"roles": ["admin"]})
-        (supervisor,) = node.children()
-        os.kill(supervisor, signal.SIGTERM)
-
-        async def has_exited():
-            return node.process.poll() is not None
-
-        await eventually(has_exited, "the node has stopped")
-    # SQLite calls fchown only when it runs as root.
-    assert violations("trimaran.service", trace.read_text(), node.directory) <= (
-        {"fchown"} if os.geteuid() == 0 else set()
-    )
-    refused = '1 socket(AF_PACKET)\n1 mount()\n1 execve()\n1 openat(AT_FDCWD, "/etc/x", O_RDWR)'
-    assert violations("trimaran.service", refused, node.directory) == {"AF_PACKET", "mount", "/etc/x"}
-
-
-def test_backup_unit_command_parses():
-    program, *arguments = command("trimaran-backup.service", {"DESTINATION": "/mnt/my backups"})
-    assert (Path(program).name, arguments[2], arguments[-2:]) == ("trimaran", "/mnt/my backups", ["--keep", "7d"])
-    parse(arguments)
-
-
-@pytest.fixture(params=["directory", "s3"])
-def backup_environment(request, tmp_path):
-    """The content of backup.env."""
-    if request.param == "directory":
-        (tmp_path / "backups").mkdir()
-        yield {"DESTINATION": str(tmp_path / "backups")}
-        return
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    try:
-        url, keys = (
-            f"http://localhost:{server.get_host_and_port()[1]}",
-            {"aws_access_key_id": "a", "aws_secret_access_key": "b"},
-        )
-        boto3.client("s3", endpoint_url=url, region_name="us-east-1", **keys).create_bucket(Bucket="bucket")
-        variables = {"DESTINATION": "s3://bucket/prod", "OPTIONS": "--every 1h --keep 30d --follow"}
-        yield variables | {"AWS_ENDPOINT_URL": url, "AWS_REGION": "us-east-1"} | {k.upper(): v for k, v in keys.items()}
-    finally:
-        server.stop()
-
-
-@needs_systemd
-@needs_strace
-@pytest.mark.extended
-@pytest.mark.processes
-async def test_backup_unit_takes_a_backup_within_its_sandbox(tmp_path, backup_environment):
-    cluster, trace, spool = Cluster(tmp_path, 1), tmp_path / "trace", tmp_path / "tmp"
-    node, backup = cluster.nodes["n1"], Node("backup", spool, tmp_path / "backup.log", http="", raft="")
-    spool.mkdir()
-    assert run(["backup", "key", str(tmp_path / "backup.key")]) == 0
-    (tmp_path / "trimaran.toml").write_text(f'data = "{node.directory}"')
-    backup.argv = [
-        word.replace("/opt/trimaran/bin", str(Path(sys.executable).parent)).replace("/etc/trimaran", str(tmp_path))
-        for word in command("trimaran-backup.service", backup_environment)
-    ]
-    backup.prefix, backup.environment = traced(trace), backup_environment | {"TMPDIR": str(spool)}
-
-    async def has_a_point():
-        assert backup.process.poll() is None, backup.log.read_text()
-        return "1 messages in 1 queues" in backup.log.read_text()
-
-    async with cluster:
-        await cluster.ok("n1", "PUT", "/v1/queues/q", {})
-        await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
-        try:
-            backup.start()
-            await eventually(has_a_point, "the first backup is complete", 180)
-            os.kill(backup.children()[0], signal.SIGTERM)
-            assert await asyncio.to_thread(backup.process.wait, WAIT_TIMEOUT_S) == 0
-        finally:
-            backup.kill()
-    assert violations("trimaran-backup.service", trace.read_text(), spool, tmp_path / "backups") == set()

@@ -37,9 +37,10 @@ JUST_BOOTED_S = -86_400.0
 COMMAND_TIMEOUT_S = 3 * TIMEOUT_S
 _TOOLS = {
     "sudo": 'shift 2; exec "$@"',
+    "runuser": 'shift 3; exec "$@"',
     "scp": f'target=${{*: -1}}; target=${{target#root@}}; cp "${{@:1:$#-1}}" {HOSTS}/"${{target%%:*}}"/',
 }
-"""Stand-ins for `sudo -u trimaran` and for `scp FILE... root@ADDRESS:/etc/trimaran/`."""
+"""Stand-ins for `sudo -u trimaran`, `runuser -u trimaran --` and `scp FILE... root@ADDRESS:/etc/trimaran/`."""
 
 
 def prepare_sandbox() -> None:

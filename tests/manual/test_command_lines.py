@@ -14,7 +14,7 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SHELL_LANGUAGES = {"", "sh", "bash", "shell", "console", "text", "ini"}
 _COMMAND = re.compile(
     r"""(?:^\s*(?:\$\ )? | [|;&]\s+ | \$\( | ^ExecStart=)
-    (?:\w+=\S+\ | sudo\ -u\ \w+\ | docker\ (?:compose\ (?:.*\ )?)?exec\ \w+\ )*
+    (?:\w+=\S+\ | sudo\ -u\ \w+\ | runuser\ -u\ \w+\ --\ | docker\ (?:compose\ (?:.*\ )?)?exec\ \w+\ )*
     (?:[\w./]*/bin/)?trimaran\ (?=(.*))""",
     re.VERBOSE,
 )

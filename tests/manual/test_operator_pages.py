@@ -1,6 +1,6 @@
 """Deploys a secured cluster with the commands of docs/operate/deploy.md, then operates it with those of other pages.
 
-The steps that change the host (creating a user, installing with pip, systemctl) are not run.
+The steps that change the host (creating a user, installing with pip, systemctl) are left to `make test-containers`.
 """
 
 import base64
@@ -77,7 +77,8 @@ async def deploy(site: Site) -> None:
     site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}
     assert "first order" in site.run(page.take("Connect an application"))
     assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
-    page.take("Backups")  # tests/deploy runs the backup unit
+    for heading in ("credential", "Backups"):  # these need systemd
+        page.take(heading)
     assert not page.unused
 
 

@@ -94,7 +94,7 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
         await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cp old-certs/seal.key .")
         await prepare_cluster(site, INIT_WITH_SEAL_KEY)
         first, *others = site.members
-        common = KEY | {BUCKET: backup.destination}
+        common = {"/etc/trimaran/backup.key": KEY["backup.key"], BUCKET: backup.destination}
         first_block, other_block = RESTORE_FIRST.replace(f"--at {EXAMPLE_TIME}", at), RESTORE_OTHER
         example = re.search(r"--restore-id \S+", RESTORE_OTHER)[0]
         if not at and backup.has_shards and life.rng.random() < 0.5:
