@@ -5,7 +5,7 @@
 #   docker compose up --build --wait
 #   curl --fail --user $TRIMARAN_KEY localhost:7700/v1/cluster
 #   docker compose kill n1
-#   docker compose exec n2 trimaran cluster
+#   docker compose exec n2 trimaran queues create orders
 #
 # TRIMARAN_KEY becomes the admin key of a new cluster, so keep it for as long as the volumes. Without any key, the nodes
 # refuse all requests from the host. HTTP is not encrypted, and its ports are published only on the host's loopback.
