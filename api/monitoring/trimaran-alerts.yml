@@ -114,11 +114,14 @@ groups:
       action: "Run trimaran scrub to see the damage and the state of the repair"
       runbook: "docs/operate/runbooks.md#trimarandamaged"
   - alert: TrimaranBackupOverdue
-    expr: time() - max by (job, namespace) (trimaran_backup_seconds) > 3 * max by (job, namespace) (trimaran_backup_interval_seconds)
+    # The value is the age of the last backup, or 0 if none has succeeded.
+    expr: >
+      max by (job, namespace) (trimaran_backup_seconds) == 0
+      or time() - max by (job, namespace) (trimaran_backup_seconds) > 3 * max by (job, namespace) (trimaran_backup_interval_seconds)
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "The last backup is {{ $value | humanizeDuration }} old"
+      summary: "{{ if $value }}The last backup is {{ $value | humanizeDuration }} old{{ else }}No scheduled backup has succeeded yet{{ end }}"
       action: "Check the log of trimaran backup run, and start it again"
       runbook: "docs/operate/runbooks.md#trimaranbackupoverdue"
   - alert: TrimaranNotScrubbed

@@ -23,8 +23,10 @@ from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.records.backup import NO_BACKUP_MS
 
 RECORD_TIMEOUT_MS = 10_000
+RECORD_RETRY_S = 1.0
 
 VIEW_S = 0.05
 """Interval at which the view is rebuilt."""
@@ -94,6 +96,8 @@ class BackupConnection(ShardRouter):
         self._loop = asyncio.get_running_loop()
         self._stopping = threading.Event()
         self._closing: asyncio.Future[list[None]] | None = None
+        self._newest_ms = NO_BACKUP_MS
+        """The time of the newest point of this process."""
         self.views = {0: self._build_view(0)}
 
     def feed(self, shard: int = 0) -> _ShardFeed:
@@ -112,6 +116,24 @@ class BackupConnection(ShardRouter):
         self._stopping.set()
         for feed in list(self._feeds.values()):
             feed.inbox.put(None)
+
+    async def record_schedule(self, every_ms: int) -> None:
+        """Tell the cluster to expect backups, unless `every_ms` is 0. Retry until it has accepted that."""
+        while every_ms:
+            # `NO_BACKUP_MS` must not follow a point: it would replace one that is ahead of the calendar of shard 0.
+            if await self._record(self._newest_ms, every_ms) is None:
+                return
+            await asyncio.sleep(RECORD_RETRY_S)
+
+    async def _record(self, at_ms: int, every_ms: int) -> str | None:
+        self._newest_ms = at_ms
+        try:
+            outcome = (await self.submit(RecordBackup(at_ms, every_ms), timeout_ms=RECORD_TIMEOUT_MS)).outcome
+        except ClusterError as error:
+            return error.detail
+        if not isinstance(outcome, Refused):
+            return None
+        return "its upgrade is not finished" if outcome.code == UPGRADE_NOT_FINISHED else outcome.code
 
     def _connect_shard_0(self) -> ShardClient:
         return _ShardConnection(self.node, self._own, self._tls, self._on_report).attach(self.feed())
@@ -172,14 +194,7 @@ class BackupConnection(ShardRouter):
     def record(self, at_ms: int, every_ms: int) -> str | None:
         """Tell the cluster that it is backed up until `at_ms`. Return the cause if that failed."""
         self.raise_if_stopping()
-        submit = self.submit(RecordBackup(at_ms, every_ms), timeout_ms=RECORD_TIMEOUT_MS)
-        try:
-            outcome = asyncio.run_coroutine_threadsafe(submit, self._loop).result().outcome
-        except ClusterError as error:
-            return error.detail
-        if not isinstance(outcome, Refused):
-            return None
-        return "its upgrade is not finished" if outcome.code == UPGRADE_NOT_FINISHED else outcome.code
+        return asyncio.run_coroutine_threadsafe(self._record(at_ms, every_ms), self._loop).result()
 
     def raise_if_stopping(self) -> None:
         """Raise `StoppedError` if the process must stop."""

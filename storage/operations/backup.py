@@ -29,6 +29,7 @@ class RecordBackup(Command[Done], frozen=True, tag=120):
     )
 
     at_ms: int
+    """The time of the point, or `NO_BACKUP_MS` to record only the schedule."""
     every_ms: int = 0
     """The interval at which backups are expected. With 0, a recorded interval stays in force."""
 

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+NO_BACKUP_MS = 1
+"""The time that is recorded for a schedule without a backup. It is the lowest valid one, so any backup replaces it."""
+
 
 class LastBackup(msgspec.Struct, array_like=True, frozen=True):
     """The newest restore point that a backup process has reported."""
@@ -11,6 +14,11 @@ class LastBackup(msgspec.Struct, array_like=True, frozen=True):
     at_ms: int
     every_ms: int
     """The interval at which backups are expected; 0 if they are not scheduled."""
+
+    @property
+    def taken_ms(self) -> int | None:
+        """The time of the backup, or None if only the schedule was reported. Show this, and never `at_ms`."""
+        return None if self.at_ms == NO_BACKUP_MS else self.at_ms
 
 
 class Restore(msgspec.Struct, array_like=True, frozen=True):

@@ -15,6 +15,7 @@ from trimaran.storage.operations.backup import MarkRestored, RecordBackup
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
+from trimaran.storage.records.backup import NO_BACKUP_MS
 from trimaran.storage.settings import DAY_MS, MINUTE_MS, QueueSettings
 
 
@@ -98,5 +99,18 @@ async def test_backup_is_overdue_after_three_intervals(node, capsys, age_minutes
     async with node.http.get(f"http://127.0.0.1:{node.port}/metrics") as response:
         (line,) = [line for line in (await response.text()).splitlines() if line.startswith("trimaran_backup_seconds")]
     assert float(line.split()[1]) == pytest.approx(at_ms / 1000, abs=1)
+    await cli(node, capsys, "cluster", "forget-backups")
+    assert "backup-overdue" not in await problem_codes(node)
+
+
+async def test_backup_schedule_without_a_backup_is_a_problem_and_has_no_date(node, capsys):
+    await node.client.submit(RecordBackup(NO_BACKUP_MS, 15 * MINUTE_MS), timeout_ms=1000)
+    (problem,) = [each for each in (await ask(node, "GET", "/v1/problems"))["problems"] if "backup" in each["code"]]
+    assert (problem["code"], "since" in problem) == ("backup-overdue", False)
+    assert problem["what"] == "Backups are scheduled, but none has succeeded yet"
+    status = await ask(node, "GET", "/v1/cluster/backup")
+    assert (status["last_backup"], status["every_ms"]) == (None, 15 * MINUTE_MS)
+    async with node.http.get(f"http://127.0.0.1:{node.port}/metrics") as response:
+        assert "trimaran_backup_seconds 0.0" in (await response.text()).splitlines()
     await cli(node, capsys, "cluster", "forget-backups")
     assert "backup-overdue" not in await problem_codes(node)

@@ -23,6 +23,7 @@ from trimaran.api.native.overview.flow_recorder import FlowRecorder
 from trimaran.cluster.network.wire import ResourcesResponse
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.queues import ListQueues
+from trimaran.storage.records.backup import NO_BACKUP_MS
 
 MIB = 2**20
 
@@ -49,6 +50,8 @@ async def test_cluster_page_shows_the_last_backup_and_the_certificates_expiry(tm
         client = visitor.node.client
         assert "last backup none reported certificates of n1 none" in (await visitor.get("/cluster")).text
         client.now_ms = int(1000 * time.time())
+        await client.submit(RecordBackup(NO_BACKUP_MS, 86_400_000), timeout_ms=1000)
+        assert "last backup none yet, expected every 1 d" in (await visitor.get("/cluster")).text
         await client.submit(RecordBackup(client.now_ms - 12 * 3_600_000, 86_400_000), timeout_ms=1000)
         before = datetime.now(UTC)
         client.certificates = [

@@ -307,6 +307,12 @@ SCENARIOS = (
         {("100m", "TrimaranBackupOverdue"): [], ("3h", "TrimaranBackupOverdue"): [{"job": "trimaran"}]},
     ),
     Scenario(
+        "daily backups are scheduled, and the first succeeds only after 20 minutes",
+        "1m",
+        _nodes("trimaran_backup_seconds", "0x19 1200x10") | _nodes("trimaran_backup_interval_seconds", "86400x30"),
+        {(f"{at}m", "TrimaranBackupOverdue"): [{}] if at == 10 else [] for at in (3, 10, 25)},
+    ),
+    Scenario(
         "a disk fills by 5 GB an hour, from 200 GB on; one that is drained again does not count",
         "10m",
         _nodes("trimaran_room_bytes", "200000000000-833333333x300", "50000000000x300")

@@ -44,8 +44,9 @@ def test_alerts_never_combine_the_clusters_of_two_namespaces() -> None:
 def test_alerts_fire_as_their_scenarios_expect(tmp_path: Path) -> None:
     tool = programs.need("promtool")
     subprocess.run([tool, "check", "rules", RULES], capture_output=True, check=True)
-    # promtool compares all annotations, so keep only the one whose template has logic.
-    kept = {"TrimaranGivenUp": {"action": ALERTS["TrimaranGivenUp"]["annotations"]["action"]}}
+    # promtool compares all annotations, so keep only those whose templates have logic.
+    templates = {"TrimaranGivenUp": "action", "TrimaranBackupOverdue": "summary"}
+    kept = {name: {key: ALERTS[name]["annotations"][key]} for name, key in templates.items()}
     rules = [{**alert, "annotations": kept.get(name, {})} for name, alert in ALERTS.items()]
     bare = [{"name": "bare", "rules": rules}]
     (tmp_path / "rules.yml").write_text(yaml.safe_dump({"groups": bare}))
@@ -57,7 +58,11 @@ def test_alerts_fire_as_their_scenarios_expect(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr + done.stdout
 
 
-def _annotations(name: str, labels: dict[str, str]) -> dict[str, str]:
+def _annotations(name: str, when: str, labels: dict[str, str]) -> dict[str, str]:
+    if name == "TrimaranBackupOverdue":
+        return {
+            "summary": {"10m": "No scheduled backup has succeeded yet", "3h": "The last backup is 2h 0m 0s old"}[when]
+        }
     if name != "TrimaranGivenUp":
         return {}
     return {"action": f"See the reasons: trimaran redrive reasons {labels.get('target', labels['queue'])}"}
@@ -76,7 +81,7 @@ def _test(scenario: Scenario) -> dict[str, Any]:
                 "exp_alerts": [
                     {
                         "exp_labels": {"job": "trimaran", **ALERTS[name]["labels"], **labels},
-                        "exp_annotations": _annotations(name, labels),
+                        "exp_annotations": _annotations(name, when, labels),
                     }
                     for labels in expected
                 ],

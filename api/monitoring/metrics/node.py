@@ -62,10 +62,14 @@ def _problems(scrape: Scrape) -> Metric:
 
 
 def _backup(scrape: Scrape) -> Iterator[Metric]:
-    taken = gauges("trimaran_backup_seconds", "Unix time of the newest backup. Absent if none was reported.")
+    taken = gauges(
+        "trimaran_backup_seconds",
+        "Unix time of the newest backup. Without one, it is 0 if backups are scheduled, and otherwise absent.",
+    )
     interval = gauges("trimaran_backup_interval_seconds", "Interval of the backups. Absent if none are scheduled.")
     if (backup := scrape.problems.backup_status.backup) is not None:
-        taken.add_metric([], backup.at_ms / 1000)
+        # With 0, unlike without a sample, every rule on the age of the last backup fires.
+        taken.add_metric([], (backup.taken_ms or 0) / 1000)
         if backup.every_ms:
             interval.add_metric([], backup.every_ms / 1000)
     yield from (taken, interval)

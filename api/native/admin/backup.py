@@ -31,8 +31,9 @@ async def get_backup_status(request: web.Request) -> web.Response:
     status = (await submit(request, GetBackupStatus())).outcome
     backup = status.backup
     restore = status.restore
+    taken_ms = None if backup is None else backup.taken_ms
     out = BackupStatusOut(
-        last_backup=None if backup is None else timestamp(backup.at_ms),
+        last_backup=None if taken_ms is None else timestamp(taken_ms),
         every_ms=0 if backup is None else backup.every_ms,
         restored_to=None if restore is None else timestamp(restore.restored_to_ms),
         paused=restore is not None and restore.is_paused,

@@ -1,4 +1,4 @@
-"""Problems of backups and restores: an overdue backup, and a restored cluster that is still paused."""
+"""Problems of backups and restores: an overdue or missing backup, and a restored cluster that is still paused."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from trimaran.storage.operations.refusals import Refused
 MISSED_INTERVALS = 3
 """A backup is overdue after this many intervals without one. The alert TrimaranBackupOverdue uses the same number."""
 
+_FORGET_REMEDY = "If backups were stopped on purpose, run trimaran cluster forget-backups."
 RESUME_REMEDY = "Check the queues, raise retention_ms where restored messages would expire, and resume the cluster."
 INCOMPLETE_RESTORE_REMEDY = (
     "It can be resumed once every shard has a leader. If a node was started without a restore, or was restored without "
@@ -47,11 +48,11 @@ def backup_problems(status: BackupStatus, now_ms: int, others: Iterable[Finding]
         else:
             yield Finding("cluster-paused", "critical", what, RESUME_REMEDY, "trimaran cluster resume")
     if backup is not None and backup.every_ms:
-        overdue_ms = backup.at_ms + MISSED_INTERVALS * backup.every_ms
-        if now_ms > overdue_ms:
-            what = f"The backup is overdue: the last one was taken at {timestamp(backup.at_ms)}"
-            remedy = (
-                "Check the log of trimaran backup run, and start it again. "
-                "If backups were stopped on purpose, run trimaran cluster forget-backups."
-            )
+        if backup.taken_ms is None:
+            what = "Backups are scheduled, but none has succeeded yet"
+            remedy = f"Unless the first one is still running, check the log of trimaran backup run. {_FORGET_REMEDY}"
+            yield Finding("backup-overdue", "warning", what, remedy)
+        elif now_ms > (overdue_ms := backup.taken_ms + MISSED_INTERVALS * backup.every_ms):
+            what = f"The backup is overdue: the last one was taken at {timestamp(backup.taken_ms)}"
+            remedy = f"Check the log of trimaran backup run, and start it again. {_FORGET_REMEDY}"
             yield Finding("backup-overdue", "warning", what, remedy, since_ms=overdue_ms)

@@ -18,6 +18,7 @@ from tests.lifetime.procedures.life import Backup, Life, procedure
 from tests.lifetime.scheduling import timestamp
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
+from tests.releases.checkout import WORKING_TREE
 
 PAGE = "backup.md"
 CREATE_KEY, TAKE = commands(PAGE, "Take a backup").splitlines()
@@ -46,6 +47,9 @@ async def keep_backups_running(site: Site) -> None:
     machine = site.members[0]
     if not DESTINATIONS.exists():
         CONTINUOUS.mkdir(parents=True)
+        if site.release is WORKING_TREE:  # the operator starts the backups before the key exists
+            await site.run(CONTINUOUSLY, KEY | {BUCKET: str(CONTINUOUS)}, on=machine, codes=(1,))
+            await doctor_reports(site, machine, "none has succeeded yet")
         await site.run(CREATE_KEY, KEY, on=machine)
     intervals = LARGE_INTERVALS if site.is_large else INTERVALS
     machine.backup = machine.start_service(

@@ -48,6 +48,9 @@ EVERY_MS = (1000, 366 * 86_400_000)
 STOP_TIMEOUT_S = 5.0
 """How long a stopping process waits for the uploads in flight. Exiting at any moment is safe."""
 
+SCHEDULE_TIMEOUT_S = 10.0
+"""How long a failed process postpones its exit to record its schedule."""
+
 NICENESS = 10
 """A backup shares its machine with a node, which gets the CPU first."""
 
@@ -71,7 +74,7 @@ def run(
     """Back up a running cluster. Run it beside one of the nodes, as that node's user.
 
     Only message bodies that the destination lacks are uploaded. With --every, a failed backup is retried, and SIGTERM
-    ends the process.
+    ends the process. The cluster then reports the problem backup-overdue until its first backup has succeeded.
 
     ```
     trimaran backup run /mnt/backups --key backup.key --config node.toml
@@ -95,19 +98,19 @@ def run(
     listener = Listener(on_snapshot, lambda text: print_stderr(f"warning: {printable(text)}"), progress)
     settings = load_config(config, data)
     check_space = protecting(settings.data, settings.disk_reserve_bytes)
-    with reported():
+
+    def work(feed: Feed) -> None:
+        # These are opened only now, so that the schedule is recorded even if that fails or hangs.
         target = open_destination(destination, check_space)
-        codec = open_codec(key, plain)
+        writer = Writer(feed, target, open_codec(key, plain), plan, listener, check_space)
+        if plan.every_ms:
+            writer.run()
+        else:
+            writer.snapshot()
 
-        def work(feed: Feed) -> None:
-            writer = Writer(feed, target, codec, plan, listener, check_space)
-            if plan.every_ms:
-                writer.run()
-            else:
-                writer.snapshot()
-
-        configure_logging("console", "critical")  # the writer reports failed connections itself
-        is_finished = uvloop.run(_connected(settings, work))
+    configure_logging("console", "critical")  # the writer reports failed connections itself
+    with reported():
+        is_finished = uvloop.run(_connected(settings, plan.every_ms, work))
     print_stderr("the backup is complete" if is_finished else "stopped")
     return Exit.DONE if is_finished or plan.every_ms else Exit.INTERRUPTED
 
@@ -125,8 +128,11 @@ def _connect(config: Config) -> BackupConnection:
         raise CommandError(f"{error}. Run this beside a node, as its user, and with its --config or --data") from error
 
 
-async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
-    """Run `work` in a thread while this loop serves its connections. Return False if a signal stopped it."""
+async def _connected(config: Config, every_ms: int, work: Callable[[Feed], None]) -> bool:
+    """Run `work` in a thread while this loop serves its connections and records the schedule, if there is one.
+
+    Return False if a signal stopped it.
+    """
     connection = _connect(config)
     loop = asyncio.get_running_loop()
     result = Future[bool]()
@@ -143,6 +149,7 @@ async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
             result.set_exception(error)
 
     await connection.start()
+    recording = asyncio.create_task(connection.record_schedule(every_ms))
     result.set_running_or_notify_cancel()
     try:
         with suppress(TimeoutError):
@@ -150,7 +157,8 @@ async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
 
                 def stop() -> None:
                     connection.stop()
-                    if timeout.when() is None:
+                    recording.cancel()
+                    if timeout.when() is None and not result.done():
                         timeout.reschedule(loop.time() + STOP_TIMEOUT_S)
 
                 for number in (signal.SIGTERM, signal.SIGINT):
@@ -159,6 +167,8 @@ async def _connected(config: Config, work: Callable[[Feed], None]) -> bool:
                 return await asyncio.wrap_future(result)
         return False
     finally:
+        await asyncio.wait([recording], timeout=SCHEDULE_TIMEOUT_S)
+        recording.cancel()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.remove_signal_handler(number)
         await connection.close()
