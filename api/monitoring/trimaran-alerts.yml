@@ -31,7 +31,10 @@ groups:
       action: "trimaran doctor names the replicas that cannot be reached. Start their nodes"
       runbook: "docs/operate/runbooks.md#trimaranshardunavailable"
   - alert: TrimaranPublishingRefused
-    expr: sum by (job, namespace) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
+    # SQS and SNS count these refusals under their own error names, which have other causes too.
+    expr: >
+      sum by (job, namespace) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
+      or max by (job, namespace) (trimaran_problems{code="store-full"}) > 0
     labels: {severity: critical}
     annotations:
       summary: "Sends are refused because the nodes' disks are full"
@@ -229,13 +232,13 @@ groups:
       action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }}"
       runbook: "docs/operate/runbooks.md#trimarangivenup"
   - alert: TrimaranGivenUpElsewhere
-    # Only the first 500 queues of each shard have per-queue metrics.
+    # Only the first 500 queues of each shard have per-queue metrics. Those of a new queue may begin above 0.
     expr: >
       sum by (job, namespace) (increase(max by (job, namespace, shard) (trimaran_given_up_total)[1h:1m])) > 0
       unless on (job, namespace) increase(max by (job, namespace, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:
-      summary: "Messages were dead-lettered in the last hour, in a queue without per-queue metrics"
+      summary: "Messages were dead-lettered in the last hour, in a queue that is new or has no per-queue metrics"
       action: "trimaran doctor lists the queues that hold dead letters"
       runbook: "docs/operate/runbooks.md#trimarangivenupelsewhere"
   - alert: TrimaranQueueOld
@@ -274,10 +277,13 @@ groups:
       action: "See the cause: trimaran schedules show {{ $labels.schedule }}"
       runbook: "docs/operate/runbooks.md#trimaranschedulefailing"
   - alert: TrimaranPushFailing
-    expr: max by (job, namespace, queue) (trimaran_push_failing) > 0
+    # A node on which push is off sends no request, so no target can fail there.
+    expr: >
+      max by (job, namespace, queue) (trimaran_push_failing) > 0
+      or max by (job, namespace) (trimaran_problems{code="push-off"}) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "The push target of {{ $labels.queue }} is failing or disabled"
-      action: "See the cause: trimaran push show {{ $labels.queue }}"
+      summary: "{{ with $labels.queue }}The push target of {{ . }} is failing or disabled{{ else }}Push targets exist, but a node has no --push-allow{{ end }}"
+      action: "See the cause: trimaran {{ with $labels.queue }}push show {{ . }}{{ else }}doctor{{ end }}"
       runbook: "docs/operate/runbooks.md#trimaranpushfailing"

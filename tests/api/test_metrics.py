@@ -49,6 +49,8 @@ async def test_metrics_count_requests_by_route_and_status_with_bounded_labels() 
         assert count[_key(**own, route="GET /v1/queues/{queue}", status="404")] == 1
         assert count[_key(**own, route="other", status="404")] == 1
         assert found["trimaran_http_refusals_total"][_key(**own, problem="queue-not-found")] == 1
+        for problem in ("store-full", "busy", "too-many-connections"):  # alerts must see their first increase
+            assert found["trimaran_http_refusals_total"][_key(**own, problem=problem)] == 0
         seconds = found["trimaran_http_request_seconds_count"]
         assert seconds[_key(**own, route="PUT /v1/queues/{queue}")] == 2
         assert found["trimaran_http_connections"][_key(**own)] >= 1

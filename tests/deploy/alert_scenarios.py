@@ -195,6 +195,24 @@ SCENARIOS = (
         },
     ),
     Scenario(
+        "a push target exists, and push is turned on only after 20 minutes",
+        "1m",
+        {_PROBLEMS.format("push-off", "warning"): "1x19 stale"},
+        {(f"{at}m", "TrimaranPushFailing"): [{}] if at == 10 else [] for at in (3, 10, 25)},
+    ),
+    Scenario(
+        "the disks are full for ten minutes, and only SQS clients send",
+        "1m",
+        {_PROBLEMS.format("store-full", "critical"): "_x10 1x9 stale", _REFUSALS.format("OverLimit"): "_x10 7x20"},
+        {(f"{at}m", "TrimaranPublishingRefused"): [{}] if at == 15 else [] for at in (5, 15, 25)},
+    ),
+    Scenario(
+        "a new queue has a dead letter before its first scrape",
+        "1m",
+        {_EVENTS.format("a"): "_x10 1x20"} | _nodes("trimaran_given_up_total", "0x9 1x20"),
+        {("20m", "TrimaranGivenUp"): [], ("20m", "TrimaranGivenUpElsewhere"): [{}]},
+    ),
+    Scenario(
         "old messages in a dead-letter queue are no backlog",
         "1m",
         {

@@ -338,6 +338,7 @@ async def test_max_tasks_replaces_the_process_and_metrics_cover_all_processes(wo
             return expected.items() <= found.items()
 
         counts = {"attempts_total_quick_done": 4, "attempt_seconds_count_quick": 4, "restarts_total_max_tasks": 1}
+        counts |= {"attempts_total_quick_failed": 0, "attempts_total_waits_done": 0}
         await eventually(lambda: has_metrics(running_tasks=1, processes=1, **counts), "the metrics are summed")
         for route in ("/healthz", "/readyz"):
             async with http.get(route) as response:

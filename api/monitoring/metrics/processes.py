@@ -10,6 +10,9 @@ from trimaran.api.monitoring.metrics.families import counters, gauges, histogram
 from trimaran.api.monitoring.metrics.scrape import Scrape
 from trimaran.cluster.metrics import GatewayMetrics, Histogram, ProcessMetrics
 
+ALERTED_REFUSALS = ("store-full", "busy", "too-many-connections")
+"""These are exported from 0, because `increase` misses the refusals with which a series begins."""
+
 
 def process_metrics(scrape: Scrape) -> Iterator[Metric]:
     """Yield the memory, CPU time and lag of each process."""
@@ -51,7 +54,7 @@ def request_metrics(gateways: Mapping[str, GatewayMetrics]) -> Iterator[Metric]:
         for route, statuses in own.requests.items():
             for status, count in statuses.items():
                 requests.add_metric([name, route, str(status)], count)
-        for problem, count in own.refusals.items():
+        for problem, count in (dict.fromkeys(ALERTED_REFUSALS, 0) | own.refusals).items():
             refusals.add_metric([name, problem], count)
         connections.add_metric([name], own.connections)
         waiting.add_metric([name], own.waiting)

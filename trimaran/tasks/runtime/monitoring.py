@@ -13,13 +13,15 @@ from trimaran.client.errors import TrimaranError
 
 BUCKETS_S = (0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800)
 RESTART_REASONS = ("crash", "blocked", "max_tasks", "max_memory", "stuck_threads", "signal", "reload")
+ALERTED_OUTCOMES = ("done", "retry", "failed")
+"""These are exported from 0 for every task, so that a rule sees a first failure, and a task that has never succeeded."""
 
 
 class Stats:
     """Counts of attempts, by task name."""
 
-    def __init__(self) -> None:
-        self.attempts: Counter[tuple[str, str]] = Counter()
+    def __init__(self, tasks: Iterable[str] = ()) -> None:
+        self.attempts = Counter({(task, outcome): 0 for task in tasks for outcome in ALERTED_OUTCOMES})
         self.buckets: Counter[tuple[str, int]] = Counter()
         self.seconds: dict[str, float] = {}
 

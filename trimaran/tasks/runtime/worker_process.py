@@ -149,7 +149,7 @@ class SupervisedWorker(Worker):
         self._inherited = journal
         self._journal = JournalWriter(journal)
         self._name = journal.consumer
-        self._runner: _Runner = _Runner(app, self._journal, Stats() if options.http else None)
+        self._runner: _Runner = _Runner(app, self._journal, Stats(app.tasks) if options.http else None)
         self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait)
         self._relay = relay
         self._watcher = Watcher(getattr(app, "watched_databases", {}) if options.relays_outbox else {})
