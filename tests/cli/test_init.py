@@ -76,6 +76,17 @@ def test_init_prints_commands_that_parse(run):
         parse(command)
 
 
+def test_init_prints_steps_for_containers_if_the_data_is_in_their_volume(run):
+    output = run("init", *NODES, "--data", "/data")[1]
+    lines = [line.strip() for line in output.splitlines()]
+    assert "systemd" not in output
+    assert "systemctl" not in output
+    assert "docs/operate/containers.md" in output
+    assert "chown -R 7700 /etc/trimaran/" in lines
+    first_key = "keys create --role admin --url https://localhost:7700 --ca /etc/trimaran/ca.crt"
+    assert f"docker exec trimaran trimaran {first_key}" in lines
+
+
 def test_init_names_the_shard_ports_and_they_cannot_collide_on_one_machine(run):
     output = run("init", "n1=127.0.0.1", "n2=127.0.0.2", "--http-port", "7805")[1]
     assert "7800 to 7816 to the nodes" in output

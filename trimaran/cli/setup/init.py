@@ -24,6 +24,9 @@ from trimaran.storage.base.key_file import STORAGE_KEY
 _HOST_NAME = re.compile(r"(?=.{1,253}$)([a-z0-9_][a-z0-9_-]{0,62}\.)*(?!\d+$)[a-z0-9_][a-z0-9_-]{0,62}", re.ASCII)
 """A DNS name. Its last label is not a number, so that a mistyped IPv4 address does not pass as one."""
 _port = validators.Number(gte=1, lte=65_535)
+IMAGE_DATA = PurePosixPath("/data")
+"""The data directory of the container image. With it, the printed steps are those for containers."""
+IMAGE_UID = 7700
 
 
 def init(
@@ -40,7 +43,9 @@ def init(
         int, Parameter(validator=_port, help=f"The nodes' port for each other. Shards use the next {SHARD_PORTS}.")
     ] = 7800,
     config_dir: Annotated[str, Parameter(help="Where you will put these files on each node.")] = "/etc/trimaran",
-    data: Annotated[str, Parameter(help="The data directory on each node.")] = "/var/lib/trimaran",
+    data: Annotated[
+        str, Parameter(help=f"The data directory on each node. For containers, use {IMAGE_DATA}.")
+    ] = "/var/lib/trimaran",
     days: NodeDays = NODE_DAYS,
     seal_key: Annotated[
         UserPath | None, Parameter(help="An existing seal key to use, for a cluster that you restore from a backup.")
@@ -132,7 +137,13 @@ def _path_on_nodes(flag: str, text: str) -> PurePosixPath:
 
 def _print_copy_steps(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) -> None:
     target = shlex.quote(f"{plan.config_directory}/")
-    print_line("1. Install Trimaran and its systemd unit (docs/operate/deploy.md), and copy each node's own files:")
+    if plan.data == IMAGE_DATA:
+        install = "Build the image on each machine (docs/operate/containers.md)"
+        start = f"     chown -R {IMAGE_UID} {target}\n   Start the container with the docker run command of that page."
+    else:
+        install = "Install Trimaran and its systemd unit (docs/operate/deploy.md)"
+        start = f"     chown -R trimaran: {target} && systemctl enable --now trimaran"
+    print_line(f"1. {install}, and copy each node's own files:")
     for node in nodes:
         machine = str(plan.http(node)).rpartition(":")[0]  # keeps the brackets of an IPv6 address
         print_line(f"     scp {shlex.quote(str(directory / node))}/* {shlex.quote(f'root@{machine}')}:{target}")
@@ -140,7 +151,7 @@ def _print_copy_steps(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) 
     print_line(
         f"2. On {', '.join(nodes)}, open port {plan.http_port} to clients and {ports} to the nodes. Then, as root:"
     )
-    print_line(f"     chown -R trimaran: {target} && systemctl enable --now trimaran")
+    print_line(start)
 
 
 def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
@@ -156,7 +167,8 @@ def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
     local = first if first.is_loopback else Address("localhost", first.port)
     ca = shlex.quote(str(plan.config_directory / CA_CERT))
     print_line(f"3. When all nodes run, create the first admin key on {nodes[0]}:")
-    print_line(f"     trimaran keys create --role admin --url {shlex.quote(f'https://{local}')} --ca {ca}")
+    command = "docker exec trimaran trimaran" if plan.data == IMAGE_DATA else "trimaran"
+    print_line(f"     {command} keys create --role admin --url {shlex.quote(f'https://{local}')} --ca {ca}")
     print_line("4. Use the cluster from here, with that key:")
     print_line(f"     export TRIMARAN_URL={shlex.quote(','.join(f'https://{plan.http(node)}' for node in nodes))}")
     print_line(f"     export TRIMARAN_CA={shlex.quote(str((directory / CA_CERT).absolute()))} TRIMARAN_KEY=ID:SECRET")
