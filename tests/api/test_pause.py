@@ -78,6 +78,7 @@ async def test_restored_cluster_refuses_sends_and_resume_names_the_messages_that
     assert (refused.status, refused["outcome"]) == (503, "not_done")
     assert "cluster-paused" in await problem_codes(node)
     asked = await cli(node, capsys, "cluster", "resume")
+    assert "The time since the restore point (20 d) counts" in asked
     assert ("q: up to 2" in asked, "empty" in asked, "--yes" in asked) == (True, False, True)
     assert (await ask(node, "GET", "/v1/cluster/backup"))["paused"]
     assert "is resumed" in await cli(node, capsys, "cluster", "resume", "--yes")

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from trimaran.api.console.display.formatting import span
 from trimaran.api.responses import BackupStatusOut, QueueOut, ScheduleOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, printable
@@ -47,10 +48,10 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
 def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
     """Describe the work that has become due since the restore point."""
     queues = list(client.pages("/v1/queues", "queue", returns=QueueOut))
-    passed = now - restored_to
+    passed_ms = (now - restored_to) / timedelta(milliseconds=1)
     yield (
-        f"The {passed / timedelta(days=1):.1f} days since the restore point count: leases and delays that are due will "
-        "end, and messages that are past their own ttl_ms will expire."
+        f"The time since the restore point ({span(passed_ms)}) counts: leases and delays that are due will end, and "
+        "messages that are past their own ttl_ms will expire."
     )
     expiring = [queue for queue in queues if _has_expired(queue, restored_to, now)]
     if expiring:
@@ -60,7 +61,6 @@ def _consequences(client: Client, restored_to: datetime, now: datetime) -> Itera
         if rest := expiring[LISTED_MAX:]:
             yield f"  {len(rest):,} more queues: up to {sum(map(_retained, rest)):,}"
         yield "To keep them, first run: trimaran queues set QUEUE retention_ms=365d"
-    passed_ms = passed / timedelta(milliseconds=1)
     if unused := [each["queue"] for each in queues if 0 < each["settings"]["delete_unused_after_ms"] < passed_ms]:
         names = ", ".join(map(printable, unused[:LISTED_MAX])) + (", ..." if unused[LISTED_MAX:] else "")
         yield f"Queues past their delete_unused_after_ms will be deleted unless they are used soon: {names}"
