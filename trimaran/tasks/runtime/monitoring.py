@@ -14,7 +14,7 @@ from trimaran.client.errors import TrimaranError
 BUCKETS_S = (0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800)
 RESTART_REASONS = ("crash", "blocked", "max_tasks", "max_memory", "stuck_threads", "signal", "reload")
 ALERTED_OUTCOMES = ("done", "retry", "failed")
-"""These are exported from 0 for every task, so that a rule sees a first failure, and a task that has never succeeded."""
+"""These are exported from 0 for every task, so that a rule sees a first failure, or a task that never succeeds."""
 
 
 class Stats:
