@@ -10,10 +10,16 @@ from pathlib import Path
 from typing import Protocol
 
 from trimaran.cluster.backup.errors import BackupError
+from trimaran.cluster.backup.file_errors import explain
 from trimaran.cluster.backup.space import SpaceCheck, no_check
 from trimaran.storage.base.disk import sync_directory
 from trimaran.storage.base.private_files import write_atomically
-from trimaran.storage.log.preallocation import is_disk_full
+
+_IF_FULL = "free up space there, or shorten --keep"
+_IF_READ_ONLY = (
+    ". A systemd unit can write only to its ReadWritePaths, and only if they existed when it started: create the "
+    "directory for the unit's user, and then restart the unit"
+)
 
 
 class Destination(Protocol):
@@ -59,12 +65,11 @@ class Directory:
         try:
             yield
         except OSError as error:
-            remedy = "check that it is mounted, and that this user may use it"
-            if is_disk_full(error):
-                remedy = "free up space there, or shorten --keep"
-            elif error.filename2 and error.errno in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):
-                remedy = "use a file system that supports hard links and renaming"
-            raise BackupError(f"cannot {action} {self._root / path}: {error.strerror}; {remedy}") from error
+            if error.filename2 and error.errno in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):
+                cause = f"{error.strerror}; use a file system that supports hard links and renaming"
+            else:
+                cause = explain(error, self._root, if_full=_IF_FULL, if_read_only=_IF_READ_ONLY)
+            raise BackupError(f"cannot {action} {self._root / path}: {cause}") from error
 
     def put(self, path: str, content: bytes) -> None:
         """Store an object atomically and durably."""

@@ -10,6 +10,7 @@ another name is rejected too. No separate hash is computed: SHA-256 would take m
 from __future__ import annotations
 
 import hashlib
+import os
 import secrets
 import struct
 from pathlib import Path
@@ -20,6 +21,7 @@ from isal import isal_zlib
 
 from trimaran.client.pem import as_ascii
 from trimaran.cluster.backup.errors import DamagedObjectError, PermanentError
+from trimaran.cluster.backup.file_errors import explain
 from trimaran.storage.base.private_files import write_atomically
 
 FORMAT = 1
@@ -45,7 +47,7 @@ def create_key(path: Path) -> None:
     try:
         is_new = write_atomically(path, f"{KEY_PREFIX}{secrets.token_hex(_KEY_BYTES)}\n".encode(), replace=False)
     except OSError as error:
-        raise PermanentError(f"cannot write {path}: {error.strerror}; choose another path") from error
+        raise PermanentError(f"cannot write {path}: {explain(error, path.parent)}") from error
     if not is_new:
         raise PermanentError(f"{path} exists already, and backups may depend on it: choose another name")
 
@@ -57,9 +59,10 @@ def read_key(path: Path) -> bytes:
             text = as_ascii(file.read(1024)).decode().strip()
         key = bytes.fromhex(text.removeprefix(KEY_PREFIX)) if text.startswith(KEY_PREFIX) else b""
     except OSError as error:
-        raise PermanentError(
-            f"cannot read the backup key {path}: {error.strerror}; for new backups, create one with trimaran backup key"
-        ) from error
+        remedy = "correct --key. For new backups, create a key with trimaran backup key"
+        if isinstance(error, PermissionError):
+            remedy = f"this process has uid {os.geteuid()}: let that uid read the file and enter its directory"
+        raise PermanentError(f"cannot read the backup key {path}: {error.strerror}; {remedy}") from error
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES:

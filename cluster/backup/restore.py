@@ -23,6 +23,7 @@ import msgspec
 
 from trimaran.cluster.backup.catalog import Catalog, ObjectRef, Point, Progress, Snapshot, in_parallel
 from trimaran.cluster.backup.errors import BackupError, DamagedObjectError
+from trimaran.cluster.backup.file_errors import explain
 from trimaran.cluster.backup.restoration import Restoration, membership_of
 from trimaran.cluster.raft.enrollment import ADOPTED_META
 from trimaran.cluster.raft.journal import Journal
@@ -102,7 +103,7 @@ def check_empty(data: Path) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        raise BackupError(f"cannot restore into {data}: {error.strerror}; choose another --data") from error
+        raise BackupError(f"cannot restore into {data}: {explain(error, data)}") from error
     if names:
         raise BackupError(
             f"{data} is not empty (it contains {names[0]}), and a restore overwrites nothing: stop the node and move "
@@ -201,6 +202,10 @@ def _explained(data: Path) -> Iterator[None]:
     except (UnusableError, IdentityError) as error:
         raise BackupError(str(error)) from error
     except (SnapshotError, StorageFailure, OSError) as error:
+        cause = error if isinstance(error, OSError) else error.__cause__
+        if isinstance(cause, OSError):
+            if_full = "make sure that its disk has free space, and run this again"
+            raise BackupError(f"cannot restore into {data}: {explain(cause, data, if_full=if_full)}") from error
         raise BackupError(
             f"cannot restore into {data}: {error}. Check that its disk works and has free space, and that "
             "store_bytes_max is large enough; then run this again"

@@ -13,12 +13,14 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import IO, NamedTuple
 
 from trimaran.cluster.backup.catalog import OBJECT_BYTES, BodiesRef, Progress, Snapshot, Uploads
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, PlainBackupError
 from trimaran.cluster.backup.feed import Feed
+from trimaran.cluster.backup.file_errors import temporary_file_errors
 from trimaran.cluster.backup.inventory import upload_inventory
 from trimaran.cluster.backup.space import SpaceCheck
 from trimaran.cluster.network.wire import BackupSnapshotRequest, BackupSnapshotResponse
@@ -56,15 +58,7 @@ class _Spooled(NamedTuple):
     size: int
 
 
-@contextmanager
-def _spool_errors() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise BackupError(
-            f"cannot spool the snapshot to {tempfile.gettempdir()}: {error.strerror}; free up space there, or set "
-            "TMPDIR to a directory with space for the cluster's state"
-        ) from error
+_spool_errors = partial(temporary_file_errors, "spool the snapshot")
 
 
 class _Installer:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.backup.harness import KEY, BackedUpCluster, open_restored, restored_bodies
+from trimaran.api.access import sealing
 from trimaran.api.http.times import timestamp
 from trimaran.cli.backup import options
 from trimaran.cli.backup import restore as restore_command
@@ -65,8 +66,14 @@ def ready(data: str) -> int:
         return find_queue(store, "q").ready
 
 
-def disk_full(*_, **__):
-    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+def failing_with(number: int):
+    def fail(*_, **__):
+        raise OSError(number, os.strerror(number))
+
+    return fail
+
+
+disk_full = failing_with(errno.ENOSPC)
 
 
 def test_list_verify_and_restore_at_a_time(cli):
@@ -171,6 +178,7 @@ def test_key_is_private_never_overwritten_and_the_only_one_that_works(cli):
         ("restore plain --plain", 2, "give the node's --config"),
         ("restore plain --plain --data backups", 1, "backups is not empty (it contains c)"),
         ("restore plain --plain --data key", 1, "Not a directory"),
+        ("restore plain --plain --data new --storage-key absent", 1, "can read with --storage-key"),
         ("restore plain --plain --data new --restore-id 7", 2, "is not an id"),
         ("restore plain --plain --data new --restore-id 9-1-0123456789abcdef", 1, "has no point 9"),
         ("run plain --plain --follow", 2, "--follow needs --every"),
@@ -185,8 +193,69 @@ def test_bad_input_gets_a_remedy(cli, line, code, message):
 def test_restore_id_demands_the_same_options_on_every_node(cli):
     restore_id = json.loads(cli("restore plain --plain --data a --json"))["restore_id"]
     assert "does not match" in cli(f"restore plain --plain --data b --restore-id {restore_id} --without-keys", 2)
-    Path("node.toml").write_text('peers = "n1=127.0.0.1:1,n2=127.0.0.1:2"')
+    Path("node.toml").write_text('node = "n1"\npeers = "n1=127.0.0.1:1,n2=127.0.0.1:2"')
     assert "does not match" in cli(f"restore plain --plain --data b --restore-id {restore_id} --config node.toml", 2)
+
+
+def test_restore_with_peers_needs_the_name_of_its_node_and_prints_it(cli, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_PEERS", "n1=127.0.0.1:1,n2=127.0.0.1:2")
+    monkeypatch.setenv("TRIMARAN_SEAL_KEY", "seal.key")
+    sealing.make(Path("seal.key"))
+    assert "add --node NAME" in cli("restore plain --plain --data new", 2)
+    assert not Path("new").exists()
+    output = cli("restore plain --plain --data new --node n2")
+    assert "as node n2 of the new cluster" in output
+    assert "On n1, run the same command with that node's --node" in output
+    assert identity.read(Path("new")).node == "n2"
+    assert json.loads(cli("restore plain --plain --data other --node n1 --json"))["node"] == "n1"
+
+
+def test_backup_run_accepts_the_name_that_its_settings_lack(cli, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_PEERS", "a=127.0.0.1:1,b=127.0.0.1:2")
+    assert "--node n1 is not among --peers" in cli("run plain --plain --data absent", 2)
+    assert "Run this beside a node" in cli("run plain --plain --data absent --node b", 1)
+
+
+@pytest.mark.parametrize(
+    "line", ["restore plain --plain --data new", "key new/backup.key"], ids=lambda line: line.split()[0]
+)
+@pytest.mark.parametrize(
+    ("number", "remedy"),
+    [
+        (errno.EACCES, f"install -d -o {os.geteuid()} -m 700 /"),
+        (errno.EROFS, "mount a writable volume"),
+        (errno.ENOENT, "a part of the path is missing"),
+        (errno.ENOSPC, "space"),
+        (errno.EIO, "disk is mounted and works"),
+    ],
+)
+def test_directory_that_cannot_be_created_gets_the_remedy_for_its_cause(cli, monkeypatch, line, number, remedy):
+    monkeypatch.setattr(Path, "mkdir", failing_with(number))
+    message = cli(line, 1)
+    assert remedy in message
+    assert ("space" in message.partition(os.strerror(number))[2]) == (number == errno.ENOSPC)
+
+
+def test_restore_into_a_directory_of_another_user_names_its_own_uid(cli, monkeypatch):
+    Path("volume").mkdir()
+    monkeypatch.setattr(Path, "mkdir", failing_with(errno.EACCES))
+    assert f"has uid {os.geteuid()}: run it as the owner of" in cli("restore plain --plain --data volume", 1)
+
+
+def test_read_only_destination_says_that_a_unit_needs_a_restart(tmp_path, monkeypatch):
+    monkeypatch.setattr(Path, "mkdir", failing_with(errno.EROFS))
+    with pytest.raises(BackupError, match=r"systemd unit.*create the directory.*restart the unit"):
+        destination.Directory(tmp_path / "backups").put("c/object", b"")
+
+
+def test_unreadable_backup_key_is_not_answered_with_a_new_key(cli, monkeypatch):
+    monkeypatch.setattr(Path, "open", failing_with(errno.EACCES))
+    assert "let that uid read the file" in cli("list backups --key key", 1)
+
+
+def test_deep_check_without_a_writable_temporary_directory_names_tmpdir(cli, monkeypatch):
+    monkeypatch.setattr("tempfile.gettempdir", failing_with(errno.ENOENT))
+    assert "; set TMPDIR to" in cli("verify plain --plain --deep", 1)
 
 
 def test_restore_needs_a_choice_between_several_clusters(cli):
@@ -308,7 +377,7 @@ def test_restore_refuses_to_replace_a_member_of_the_running_original(cli, monkey
 
     monkeypatch.setattr(restore_command, "started_peers", only_the_original_runs)
     assert run(["keys", "seal-key", "seal.key"]) == 0
-    Path("node.toml").write_text('peers = "n1=127.0.0.1:1,n2=127.0.0.1:2"\nseal_key = "seal.key"')
+    Path("node.toml").write_text('node = "n1"\npeers = "n1=127.0.0.1:1,n2=127.0.0.1:2"\nseal_key = "seal.key"')
     assert "original cluster is still running on n2" in cli("restore plain --plain --data new --config node.toml", 1)
     assert not Path("new").exists()
 

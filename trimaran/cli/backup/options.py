@@ -32,6 +32,7 @@ KeyFile = Annotated[UserPath | None, Parameter(help="The file that `trimaran bac
 Plain = Annotated[bool, Parameter(help="Use no encryption, instead of --key.")]
 ConfigFile = Annotated[UserPath | None, Parameter(help="The node's TOML file of settings.")]
 Data = Annotated[UserPath | None, Parameter(help="The node's data directory. Default: the one in its settings.")]
+NodeName = Annotated[str | None, Parameter(help="The node's name among its peers. Default: the one in its settings.")]
 At = Annotated[str | None, Parameter(help="Use the last point not after this time (RFC 3339). Default: the newest.")]
 ClusterId = Annotated[str | None, Parameter(help="The id of the cluster, if the destination has backups of several.")]
 
@@ -71,11 +72,11 @@ def open_codec(key: Path | None, plain: bool) -> Codec:
 
 
 def load_config(
-    file: Path | None, data: Path | None, raft: str | None = None, storage_key: Path | None = None
+    file: Path | None, data: Path | None, node: str | None, raft: str | None = None, storage_key: Path | None = None
 ) -> Config:
     """Return a node's settings, from the same sources as `trimaran serve`. Raises `UsageError`."""
     try:
-        given = {"data": data, "raft": raft, "storage_key": storage_key}
+        given = {"data": data, "node": node, "raft": raft, "storage_key": storage_key}
         flags = {name: str(value) for name, value in given.items() if value is not None}
         return load(flags, os.environ, file)
     except ConfigError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import shutil
 import signal
@@ -20,6 +21,7 @@ from trimaran.api.access import sealing
 from trimaran.api.access.seal_check import decrypts_none
 from trimaran.api.access.sealing import Sealer, SealError
 from trimaran.api.http.times import timestamp
+from trimaran.cli.backup.node_name import check_node_name
 from trimaran.cli.backup.options import (
     At,
     ClusterId,
@@ -27,6 +29,7 @@ from trimaran.cli.backup.options import (
     Data,
     KeyFile,
     Location,
+    NodeName,
     Plain,
     ProgressLines,
     choose_point,
@@ -39,13 +42,14 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_stderr
 from trimaran.cluster.backup import restore as restoring
 from trimaran.cluster.backup.catalog import Catalog, Point
+from trimaran.cluster.backup.file_errors import temporary_file_errors
 from trimaran.cluster.backup.peers import started_peers
 from trimaran.cluster.backup.restoration import Restoration
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.node.config import Config
 from trimaran.node.serve import check_certificates, is_unsealed, seal_key, tls_files
 from trimaran.storage.base.cipher import StorageKey
-from trimaran.storage.base.key_file import read_keys
+from trimaran.storage.base.key_file import StorageKeyError, read_keys
 from trimaran.storage.records import AccessKey
 
 _RESTORE_ID = re.compile(r"([0-9]{1,10})-([0-9]{1,15})-[0-9a-f]{16}")
@@ -59,6 +63,7 @@ def restore(
     plain: Plain = False,
     config: ConfigFile = None,
     data: Data = None,
+    node: NodeName = None,
     at: At = None,
     cluster: ClusterId = None,
     restore_id: Annotated[
@@ -76,9 +81,10 @@ def restore(
 ) -> int:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
 
-    The new cluster consists of the peers in the node's settings. Without peers it is a single node, such as a copy of
-    production on a laptop. Start the nodes, and then run `trimaran cluster resume`. Data shards are dealt out to the
-    peers, three replicas each, and every node downloads only its own.
+    The new cluster consists of the peers in the node's settings. If those lack the node's name, give it with --node.
+    Without peers it is a single node, such as a copy of production on a laptop. Start the nodes, and then run
+    `trimaran cluster resume`. Data shards are dealt out to the peers, three replicas each, and every node downloads
+    only its own.
 
     ```
     trimaran backup restore s3://bucket/prod --key backup.key --config node.toml --at 2027-01-09T03:12:00Z
@@ -87,11 +93,12 @@ def restore(
     """
     if config is None and data is None:
         raise UsageError("give the node's --config, or --data for a single node")
-    settings = load_config(config, data, raft, storage_key)
+    settings = load_config(config, data, node, raft, storage_key)
+    check_node_name(settings, config, node, raft)
     peers = dict(settings.members)
     ports = offered_ports(settings, shard_ports or [])
     with reported(), _interrupted_by_sigterm():
-        keys = read_keys(settings.storage_key)
+        keys = _read_storage_keys(settings.storage_key)
         restoring.check_empty(settings.data)
         catalogs = find_catalogs(destination, key, plain, cluster)
         if restore_id is None:
@@ -115,19 +122,43 @@ def restore(
     if json:
         facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
         shards = [{"shard": shard, "ports": ports} for shard, ports in restoration.places.items()]
-        print_json(facts | {"restore_id": restoration.restore_id, "data_shards": shards})
+        print_json(facts | {"node": settings.node, "restore_id": restoration.restore_id, "data_shards": shards})
         return Exit.DONE
-    print_line(f"Restored point {point.number} of {timestamp(point.at_ms)} as the new cluster {restoration.cluster}.")
+    print_line(
+        f"Restored point {point.number} of {timestamp(point.at_ms)} as node {settings.node} of the new cluster "
+        f"{restoration.cluster}."
+    )
     for shard, places in restoration.places.items():
-        print_line(f"Shard {shard} is on {', '.join(f'{node} (port {port})' for node, port in places.items())}.")
+        print_line(f"Shard {shard} is on {', '.join(f'{name} (port {port})' for name, port in places.items())}.")
     if others and restore_id is None:
-        print_line(f"On {', '.join(others)}, run the same command with: --restore-id {restoration.restore_id}")
+        own_name = " that node's --node, and" if node else ""
+        print_line(
+            f"On {', '.join(others)}, run the same command with{own_name}: --restore-id {restoration.restore_id}"
+        )
     print_line("Messages sent after that time are missing. Messages acked after it will be delivered again.")
     if not without_keys:
         print_line("Access keys are as they were then, and need the same seal key.")
     nodes = "nodes" if others else f"node with --raft {settings.raft}" if restoration.places else "node"
     print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
     return Exit.DONE
+
+
+def _read_storage_keys(path: Path | None) -> list[StorageKey]:
+    try:
+        return read_keys(path)
+    except StorageKeyError as error:
+        raise CommandError(
+            f"{error}. If the node gets its key in another way, such as a systemd credential, give a copy that uid "
+            f"{os.geteuid()} can read with --storage-key"
+        ) from error
+
+
+@contextmanager
+def _temporary_folder(prefix: str) -> Iterator[Path]:
+    with temporary_file_errors("create a temporary directory"):
+        folder = tempfile.TemporaryDirectory(prefix=prefix)
+    with folder as name:
+        yield Path(name)
 
 
 def _check_seal_key(path: Path, access_keys: list[AccessKey]) -> None:
@@ -199,9 +230,9 @@ def _refuse_if_running(restoration: Restoration, config: Config) -> None:
     others = {name: address for name, address in restoration.peers.items() if name != config.node}
     if not others:
         return
-    with tempfile.TemporaryDirectory(prefix="trimaran-restore-") as folder:
+    with _temporary_folder("trimaran-restore-") as folder:
         unsealed = is_unsealed(config)
-        elsewhere = msgspec.structs.replace(config, data=Path(folder), seal_key=seal_key(config))
+        elsewhere = msgspec.structs.replace(config, data=folder, seal_key=seal_key(config))
         try:
             check_certificates(elsewhere, unsealed)
             files = tls_files(elsewhere, unsealed)
@@ -253,11 +284,11 @@ def verify(
             defaults = Config()
             ports = {defaults.node: range(1, len(point.shards))}  # the node is never started
             restoration = Restoration(catalog, point, dict(defaults.members), False, _now_ms(), ports)
-            with tempfile.TemporaryDirectory(prefix="trimaran-verify-") as folder:
+            with _temporary_folder("trimaran-verify-") as folder:
                 bytes_max = max(defaults.store_bytes_max, shutil.disk_usage(folder).free)
                 restoring.restore(
                     restoration,
-                    Path(folder),
+                    folder,
                     defaults.node,
                     bytes_max,
                     ProgressLines(),

@@ -22,6 +22,7 @@ from trimaran.cli.backup.options import (
     Data,
     KeyFile,
     Location,
+    NodeName,
     Plain,
     ProgressLines,
     load_config,
@@ -63,6 +64,7 @@ def run(
     plain: Plain = False,
     config: ConfigFile = None,
     data: Data = None,
+    node: NodeName = None,
     every: Annotated[Duration | None, Parameter(help="Keep running, and take a snapshot at this interval.")] = None,
     keep: Annotated[
         Duration | None, Parameter(help="Delete the points that no restore within this time needs. Default: keep all.")
@@ -96,7 +98,7 @@ def run(
         )
 
     listener = Listener(on_snapshot, lambda text: print_stderr(f"warning: {printable(text)}"), progress)
-    settings = load_config(config, data)
+    settings = load_config(config, data, node)
     check_space = protecting(settings.data, settings.disk_reserve_bytes)
 
     def work(feed: Feed) -> None:

@@ -1,0 +1,53 @@
+"""Keeps a restore from writing the data of the default node into the directory of another node."""
+
+from __future__ import annotations
+
+import os
+import socket
+import tomllib
+from contextlib import suppress
+from pathlib import Path
+
+from trimaran.api.input.addresses import Address
+from trimaran.api.input.text import decode_text, split_lines
+from trimaran.cli.terminal.output import UsageError
+from trimaran.node.config import Config
+
+
+def check_node_name(config: Config, file: Path | None, node: str | None, raft: str | None) -> None:
+    """Raise `UsageError` if the name is only the default, and the settings could be those of another peer.
+
+    `node` and `raft` are the flags. The name may be missing because only `trimaran serve` gets it, as a flag.
+    """
+    # A configured certificate has the node's name, which the restore verifies.
+    if len(config.peers) < 2 or config.tls_cert is not None or _is_given("node", node, file):
+        return
+    candidates = {name: Address.parse(address) for name, address in config.peers.items()}
+    if _is_given("raft", raft, file):
+        own = Address.parse(config.raft)
+        if own == candidates[config.node]:
+            return
+        # The node listens on all interfaces, so only the port says something.
+        candidates = {name: address for name, address in candidates.items() if address.port == own.port}
+    if len(candidates) > 1 and [name for name, each in candidates.items() if _is_local(each.host)] != [config.node]:
+        raise UsageError(
+            f"the settings have the peers {', '.join(config.peers)}, but do not say which of them this node is: add "
+            "--node NAME, with the name that trimaran serve gets here"
+        )
+
+
+def _is_given(setting: str, flag: str | None, file: Path | None) -> bool:
+    """Whether a setting has a source. `file` has been loaded before, so it is valid."""
+    if flag or os.environ.get(f"TRIMARAN_{setting.upper()}"):
+        return True
+    return file is not None and setting in tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
+
+
+def _is_local(host: str) -> bool:
+    """Whether a node on this machine could listen on `host`."""
+    with suppress(OSError, UnicodeError):
+        for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with suppress(OSError), socket.socket(family, kind) as probe:
+                probe.bind(address)
+                return True
+    return False
