@@ -86,6 +86,21 @@ def test_docker_run_without_a_key_is_closed_and_its_advice_works(terminal):
     use_from_the_host(terminal)
 
 
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [
+        ("-v $PWD/docs:/data", "chown -R 7700 HOST_PATH"),
+        ("-v $PWD/private:/key -e TRIMARAN_ADMIN_KEY_FILE=/key", "chown -R 7700 HOST_PATH"),
+        ("-v $PWD/missing.toml:/queues.toml -e TRIMARAN_APPLY=/queues.toml", "missing on the host"),
+        ("-e TRIMARAN_APPLY=queues.toml", "inside the container"),
+    ],
+)
+def test_docker_run_explains_a_wrong_mount(terminal, flags, advice):
+    terminal.type(BUILD + "install -m 600 /dev/null private")
+    assert advice in terminal.refused(f"docker run --name trimaran {flags} trimaran")
+    assert "docker exec" in terminal.refused("docker run --rm $(docker images -q trimaran) queues")
+
+
 def test_project_compose_file_delivers_a_webhook_and_serves_ci(terminal):
     terminal.type(BUILD + "rm -rf ./*")
     files = {

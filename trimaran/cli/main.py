@@ -15,6 +15,7 @@ from typing import Annotated
 
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
 
+from trimaran.api.input.container import with_container_advice
 from trimaran.cli.terminal.legacy_flags import translate
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cli.terminal.platforms import check_platform
@@ -178,7 +179,7 @@ def run(tokens: Sequence[str]) -> int:
         print_stderr(f"trimaran: {error}")
         return Exit.USAGE
     except CommandError as error:
-        print_stderr(f"trimaran: {error}")
+        print_stderr(with_container_advice(f"trimaran: {error}"))
         return error.code
     except CertificateError as error:
         print_stderr(f"trimaran: {error}")
