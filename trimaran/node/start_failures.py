@@ -11,8 +11,8 @@ from trimaran.cluster.runtime.process import EXIT_INVALID_SETTINGS
 from trimaran.node.config import ConfigError
 from trimaran.storage.base.key_file import StorageKeyError
 
-_VALIDITY_ERRORS = (9, 10)
-"""OpenSSL's codes for a certificate that is not valid yet, or has expired. The clock may still be wrong."""
+_NOT_YET_VALID = 9
+"""OpenSSL's code for a certificate from the future. A machine that has just booted may not have set its clock."""
 
 
 def exit_code(error: Exception) -> int:
@@ -21,7 +21,7 @@ def exit_code(error: Exception) -> int:
     A port may become free, an address or a host name may appear, and the data directory may be mounted late.
     """
     cause = error.__cause__
-    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _VALIDITY_ERRORS:
+    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code == _NOT_YET_VALID:
         return 1
     is_invalid = isinstance(error, ConfigError | SealError | StorageKeyError | TlsError | WrongNodeError)
     return EXIT_INVALID_SETTINGS if is_invalid else 1
