@@ -23,7 +23,7 @@ BASE_VARIABLES = "LANG=C.UTF-8 PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/us
 @contextmanager
 def private_engine(*shared: Path) -> Iterator[Engine]:
     """Start an engine without a route out. It can mount the checkout, temporary files, and the `shared` folders."""
-    tree, base = trees.ENGINE.need(), trees.BASE_IMAGE.need()
+    tree, base = trees.ENGINE.need("start Docker, or "), trees.BASE_IMAGE.need()
     with sandbox(tree, [ROOT, Path(tempfile.gettempdir()), *shared]) as box:
         address = f"unix://{box.state}/docker.sock"
         engine = Engine(address, tree / "usr/bin/docker", [tree / "usr/libexec/docker/cli-plugins"], box.network)

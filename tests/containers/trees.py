@@ -51,10 +51,11 @@ class Tree:
         """The folder, which exists only once it is complete. Its name changes with its recipe."""
         return HOME / f"{self.name}-{zlib.crc32(repr((self, self.downloads)).encode()):08x}"
 
-    def need(self) -> Path:
+    def need(self, alternative: str = "") -> Path:
         """Return the folder, or end the test."""
         if os.geteuid() != 0 or not self.path.exists():
-            programs.report_missing(f"the {self.name} tree", "run `make test-containers` as root on Debian")
+            remedy = f"{alternative}run `make test-containers` as root on Debian"
+            programs.report_missing(f"a usable {self.name} tree", remedy)
         return self.path
 
 
