@@ -25,7 +25,7 @@ endef
 # This stops make before anything is installed. Windows has no uname, but sets OS.
 ifneq ($(if $(filter Windows_NT,$(OS)),Windows,$(shell uname -s)),Linux)
 ifneq ($(filter run,$(MAKECMDGOALS)),)
-$(error Nodes need Linux. Run three in containers instead: docker compose -f deploy/compose/compose.yaml up --build)
+$(error Nodes need Linux. Run three in containers instead: export TRIMARAN_KEY=LOCALDEVELOPMENT:$$(openssl rand -hex 16) && docker compose -f deploy/compose/compose.yaml up --build --wait)
 else ifneq ($(filter-out $(PORTABLE),$(MAKECMDGOALS)),)
 $(error $(USE_A_CONTAINER))
 endif

@@ -137,14 +137,21 @@ def test_backup_unit_writes_to_s3(cluster):
     assert cluster.unit("n3", "Result", "trimaran-backup") == "success"
 
 
-def test_backup_unit_fails_until_its_directory_exists(cluster):
+def test_backup_unit_is_reported_until_its_directory_exists(cluster):
     cluster.on("n3", f"rm -r {DIRECTORY}")
+    cluster.run("trimaran cluster forget-backups")
+
+    def is_reported():
+        return "none has succeeded yet" in cluster.attempt(WORKSTATION, "trimaran doctor").output
+
     try:
-        assert cluster.attempt("n3", ENABLE_BACKUPS.replace(BUCKET, DIRECTORY)).code != 0
-        wait_for_line(cluster, "n3", f"cannot write to {DIRECTORY}", "--unit trimaran-backup --priority err")
+        cluster.run(ENABLE_BACKUPS.replace(BUCKET, DIRECTORY))
+        wait_for_line(cluster, "n3", "restart the unit", "--unit trimaran-backup --priority warning")
+        wait_until(is_reported, "doctor reports the backup")
     finally:
         cluster.on("n3", f"install -d -o trimaran {DIRECTORY}")
-    wait_for_line(cluster, "n3", "point 1 at", "--unit trimaran-backup")
+    cluster.on("n3", "systemctl restart trimaran-backup")
+    wait_until(lambda: not is_reported(), "the first backup succeeds")
     cluster.on("n3", f"systemctl stop trimaran-backup; rm -r {DIRECTORY}/*")
 
 

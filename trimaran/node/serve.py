@@ -16,6 +16,7 @@ import structlog
 from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, make
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
+from trimaran.api.input.container import with_container_advice
 from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
 from trimaran.cluster.raft.names import shard_of
@@ -123,7 +124,7 @@ def serve(config: Config) -> int:
         unsealed = is_unsealed(config)
         derived_from = check_certificates(config, unsealed)
     except (ConfigError, IdentityError, SealError, StorageKeyError, TlsError, OSError) as error:
-        sys.stderr.write(f"trimaran: {error}\n")
+        sys.stderr.write(with_container_advice(f"trimaran: {error}") + "\n")
         return start_failures.exit_code(error)
     record_location(config.data, config.storage_key)
     _log.info("node starting", http=config.http, data=str(config.data))
