@@ -15,6 +15,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from math import inf
 from typing import Any
+from weakref import WeakKeyDictionary
 
 ARRIVALS = 1 << 62
 """Greater than any event's sequence number and any arrival's order."""
@@ -212,7 +213,7 @@ class Process:
         scheduler = self.scheduler
         current, scheduler.current = scheduler.current, self
         asyncio._set_running_loop(self.loop)  # their cleanup code must schedule on the dead loop
-        for task in asyncio.all_tasks(self.loop):
+        for task in [each for each in self.loop.tasks if not each.done()]:
             with suppress(BaseException):
                 task.get_coro().close()  # type: ignore[union-attr]
         self.held = None  # only now, because a held event can be the last reference to a task
@@ -226,6 +227,8 @@ class Loop(asyncio.AbstractEventLoop):
     def __init__(self, process: Process) -> None:
         self.process = process
         self.network: Any = process.machine.network
+        self.tasks: WeakKeyDictionary[asyncio.Task[Any], None] = WeakKeyDictionary()
+        """In the order of their creation. The order of `asyncio.all_tasks` differs between runs."""
         self._exception_handler: Callable[[Any, dict[str, Any]], object] | None = None
 
     def time(self) -> float:
@@ -259,6 +262,7 @@ class Loop(asyncio.AbstractEventLoop):
             coro.close()
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, name=name, context=context)
         task._log_destroy_pending = False  # type: ignore[attr-defined]
+        self.tasks[task] = None
         return task
 
     def get_debug(self) -> bool:

@@ -59,6 +59,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.gateways import REPORT_S
 from trimaran.cluster.metrics import LAG_PROBE_S
 from trimaran.cluster.network import leader_probe
+from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import PING_S, SILENCE_S
 from trimaran.cluster.network.wire import Hello, Report
 from trimaran.cluster.raft.membership import ChangeRefusedError
@@ -324,6 +325,15 @@ class World:
                 Replica=self._make_replica,
             )
             put(trimaran.cluster.replica_process, Tuning=self._tune, fail=self._fail)
+            # Sets of connections would otherwise be ordered by memory address.
+            create = Connection.__init__
+
+            def numbered(connection: Any, *arguments: Any, **options: Any) -> None:
+                self.network.connections_made += 1
+                connection.number = self.network.connections_made
+                create(connection, *arguments, **options)
+
+            put(Connection, __init__=numbered, __hash__=lambda connection: getattr(connection, "number", 0))
             ease = self.plan.ease
             put(trimaran.cluster.network.peers, PING_S=PING_S * ease, SILENCE_S=SILENCE_S * ease)
             put(leader_probe, tcp_state=lambda connection: connection.transport and connection.transport.tcp_state())

@@ -149,6 +149,7 @@ class Network:
         self.holding: dict[End, None] = {}
         """Ends whose data is held back, including those of processes that have since exited."""
         self.listeners: dict[tuple[Any, Any], Socket] = {}
+        self.connections_made = 0
         self.dark: set[str] = set()
         """Machines without power."""
         self.in_vain: dict[str, dict[End, None]] = {}

@@ -42,7 +42,10 @@ CATCH_UP_S = 60.0
 STABLE_S = 3.0
 """How long a recovered cluster is observed. Its leader must not change, unless its store turns out to be damaged."""
 WAKE_S = 5.0
-"""Time within which a waiting receive must get a message that was sent."""
+"""Time within which a waiting receive must get a message that was sent, or after a later election.
+
+A leader can find old damage after the faults have ended, and the cluster may then have none until that is repaired.
+"""
 POLL_S = 0.1
 
 
@@ -60,6 +63,7 @@ class Run:
         self.oracle.halt = self.world.scheduler.halt
         self.history = History(self.oracle.violate, self.oracle.time.leapt_s)
         self.probes = 0
+        self._elected_s = 0.0
 
     @property
     def now_s(self) -> float:
@@ -91,7 +95,10 @@ class Run:
         while not condition():
             if self.now_s >= end_s:
                 return False
+            terms = len(self.oracle.leaders)
             self.run_for(POLL_S)
+            if len(self.oracle.leaders) > terms:
+                self._elected_s = self.now_s
         return True
 
     # --- recovery -----------------------------------------------------------------------------------------------------
@@ -216,7 +223,7 @@ class Run:
         received = await waiting
         assert isinstance(sent.outcome, Sent)
         assert isinstance(received.outcome, Received)
-        if not received.outcome.deliveries or self.now_s - sent_s > WAKE_S:
+        if not received.outcome.deliveries or self.now_s - max(sent_s, self._elected_s) > WAKE_S:
             whose = f"one for {filter_id}" if filter_id else "one"
             self.oracle.violate("waiting receives are woken", f"{whose} at {name} is told late of what was sent")
         if filter_id:

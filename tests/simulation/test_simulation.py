@@ -92,6 +92,12 @@ def test_plan_is_deterministic_across_processes(tmp_path: Path) -> None:
     assert digest(here) in there.stdout
 
 
+def test_seed_is_deterministic_whatever_the_addresses_of_its_tasks_and_connections() -> None:
+    results = [run_plan(make(250), transcript=True) for _ in range(4)]
+    assert len({digest(result) for result in results}) == 1
+    assert results[0].check is None
+
+
 def test_failing_plan_is_minimised() -> None:
     plan = make(3)
     wanted = plan.episodes[0].events[3]
