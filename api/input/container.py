@@ -25,6 +25,7 @@ def with_container_advice(error: str) -> str:
             f"directory: chown -R {uid} HOST_PATH. Or run the container with --user and the owner's uid."
         ),
         r"Is a directory": "Docker mounts an empty directory if the file is missing on the host: check that path.",
+        r"--storage-key is not set": "With Trimaran's Compose files, add encrypted.yaml to every command.",
         r"No such file": "Paths are those inside the container: mount the file there.",
         r"//(127\.0\.0\.1|localhost):\d+: connection refused": (
             "That address is this container. Run the command in a node's container with docker exec, or set "

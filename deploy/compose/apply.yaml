@@ -4,6 +4,9 @@ services:
   n1:
     environment:
       TRIMARAN_APPLY: /etc/trimaran/queues.toml
+    healthcheck: # it also fails if the cluster has refused the file
+      test: [CMD, trimaran, ready, --url, "http://127.0.0.1:7700"]
+      timeout: 10s
     volumes:
       - type: bind
         source: ${TRIMARAN_APPLY:?export it as the absolute path of your definitions file}

@@ -21,8 +21,9 @@ services:
       n1: {condition: service_healthy}
     restart: always
     # It finds the cluster through the data directory of n1. A snapshot passes through /tmp.
-    volumes: ["n1:/data:ro", "keys:/keys:ro", "backups:/backups", /tmp]
+    volumes: ["n1:/data:ro", "keys:/keys:ro", "backups:/backups", "backup-tmp:/tmp"]
 
 volumes:
+  backup-tmp:
   # `docker compose down --volumes` does not delete an external volume.
   backups: {external: true, name: trimaran-backups}

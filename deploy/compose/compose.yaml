@@ -65,6 +65,7 @@ services:
     working_dir: /keys
     network_mode: none
     volumes: ["keys:/keys"]
+    tmpfs: [/data] # instead of the image's anonymous volume
   n1:
     <<: *node
     environment: {<<: *environment, TRIMARAN_NODE: n1}

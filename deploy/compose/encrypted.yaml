@@ -2,7 +2,7 @@
 #
 #   export COMPOSE_FILE=deploy/compose/compose.yaml:deploy/compose/encrypted.yaml
 #   docker compose up --build --wait
-#   (umask 077; docker compose run --rm -T keys 'tar -c *.key' > ~/trimaran-keys.tar)
+#   (umask 077; set -C; docker compose exec -T n1 cat /keys/storage.key > ~/trimaran-storage.key)
 #
 # Keep that copy. Without the storage key, which is in the volume `keys`, the other volumes cannot be read.
 

@@ -81,5 +81,5 @@ async def test_cluster_without_seal_key_serves_messages_but_never_runs_with_acce
             return [node for node in cluster.nodes.values() if node.process.poll() is not None]
 
         node, *_ = await eventually(stopped, "a node stops")
-        assert node.process.returncode == 1
+        assert node.process.returncode == 2
         assert "the cluster has access keys, but this node has no seal key" in node.log.read_text()

@@ -90,6 +90,7 @@ def test_docker_run_without_a_key_is_closed_and_its_advice_works(terminal):
     ("flags", "advice"),
     [
         ("-v $PWD/docs:/data", "chown -R 7700 HOST_PATH"),
+        ("--user 1000 -e TRIMARAN_ADMIN_KEY=LOCALDEVELOPMENT:only-for-development", "chown -R 1000 HOST_PATH"),
         ("-v $PWD/private:/key -e TRIMARAN_ADMIN_KEY_FILE=/key", "chown -R 7700 HOST_PATH"),
         ("-v $PWD/missing.toml:/queues.toml -e TRIMARAN_APPLY=/queues.toml", "missing on the host"),
         ("-e TRIMARAN_APPLY=queues.toml", "inside the container"),
@@ -117,6 +118,8 @@ def test_project_compose_file_delivers_a_webhook_and_serves_ci(terminal):
     assert "No problems" in terminal.type("docker compose exec broker trimaran doctor")
     terminal.type("docker compose down --volumes")
     assert "1 passed" in terminal.type(block(PROJECT_PAGE, "In CI"))
+    terminal.type("echo 'concurrency = 0' >> queues.toml; docker compose up --detach broker")
+    terminal.until("(docker compose exec broker trimaran ready || true) | grep 'file was not applied'")
 
 
 def test_compose_first_use_and_a_killed_node(terminal):
@@ -158,7 +161,12 @@ def test_compose_upgrade_encryption_backup_and_restore(terminal):
     terminal.type(header("encrypted.yaml"))
     assert "/data/" not in terminal.type(readable)
 
+    forgotten = "docker compose stop n3; docker compose -f deploy/compose/compose.yaml run --rm n3 serve"
+    assert "add encrypted.yaml" in terminal.refused(forgotten)
+
     terminal.type(block(PAGE, "Back up"))
+    (export,) = re.findall(r".*> ~.*", block(PAGE, "Back up"))
+    assert "cannot overwrite" in terminal.refused(export)
     terminal.until("docker compose logs backup | grep '200 messages'")
     restored = terminal.type(block(PAGE, "Restore", "down"))
     (restore_id,) = re.findall(r"--restore-id (\S+)", restored)

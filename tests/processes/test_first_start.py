@@ -124,6 +124,7 @@ async def test_node_serves_and_keeps_its_messages_if_its_definitions_would_drop_
         file.write_text('[queues.orders]\ndelete_unused_after = "1h"\n')
         await restart(cluster, "n1")
         assert "definitions-not-applied" in await problems(cluster)
+        assert await asyncio.to_thread(run, ["ready", "--url", cluster.nodes["n1"].url]) == 1
         assert "Add --yes" in cluster.nodes["n1"].log.read_text()
         assert (await cluster.ok("n1", "GET", "/v1/queues/orders", Authorization=ADMIN))["ready"] == 1
 

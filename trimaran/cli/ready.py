@@ -16,6 +16,7 @@ from trimaran.cli.terminal.output import DEFAULT_URL, Duration, Exit, UsageError
 
 POLL_S = 0.2
 TIMEOUT_S = 2.0
+NOT_APPLIED = "definitions-not-applied"
 
 
 def ready(
@@ -32,7 +33,7 @@ def ready(
     trimaran ready --wait 60s && pytest
     ```
 
-    Exit code 1: no node is ready. Docker expects that code from a health check.
+    Exit code 1: no node is ready, or the definitions file of a node was refused. Health checks expect that code.
     """
     urls = [each.strip().rstrip("/") for each in url.split(",") if each.strip()]
     if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
@@ -56,12 +57,16 @@ def _why_not_ready(url: str) -> str | None:
     secure = [urllib.request.HTTPSHandler(context=tls_context())] if url.startswith("https:") else []
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), *secure)
     try:
-        opener.open(f"{url}/readyz?verbose=1", timeout=TIMEOUT_S).close()
-    except urllib.error.HTTPError as response:
+        with opener.open(f"{url}/readyz?verbose=1", timeout=TIMEOUT_S) as response:
+            codes = [problem["code"] for problem in json.load(response)["problems"]]
+    except urllib.error.HTTPError as refusal:
         try:
-            return "; ".join(json.load(response)["troubles"])
+            return "; ".join(json.load(refusal)["troubles"])
         except (OSError, HTTPException, ValueError, LookupError, TypeError):
-            return f"HTTP {response.code}"
+            return f"HTTP {refusal.code}"
     except (OSError, HTTPException, ValueError) as error:
-        return str(getattr(error, "reason", error))
-    return None
+        is_plain_text_refused = isinstance(error, ConnectionResetError | HTTPException) and not secure
+        return f"{getattr(error, 'reason', error)}{'; if the node has HTTPS, use https://' * is_plain_text_refused}"
+    except (LookupError, TypeError):
+        return "the response is not that of a node"
+    return "a definitions file was not applied; the node's log has the cause" if NOT_APPLIED in codes else None

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -47,8 +48,9 @@ def _check_startup_files(config: Config) -> None:
     from trimaran.api.access.sealing import REMEDY
     from trimaran.node.serve import is_unsealed
 
-    if admin_key(config, os.environ) is not None and is_unsealed(config):
-        raise UsageError(f"the first admin key needs a seal key: {REMEDY}")
+    with suppress(PermissionError):  # the node explains an unusable data directory
+        if admin_key(config, os.environ) is not None and is_unsealed(config):
+            raise UsageError(f"the first admin key needs a seal key: {REMEDY}")
     if config.apply is not None:
         from trimaran.cli.definitions.reader import DefinitionsFile
 

@@ -63,8 +63,8 @@ class StartupDefinitions:
             return
         node = self._config.node
         remedy = (
-            f"Correct the cause that {node} has logged, and restart it. A node confirms no change that drops work: run "
-            "trimaran apply for that."
+            f"Correct the cause that {node} has logged, and restart it. If a key is missing, set TRIMARAN_KEY in the "
+            "node's own environment. A node confirms no change that drops work: run trimaran apply for that."
         )
         _log.error("definitions not applied", file=file, cause=errors.removeprefix("trimaran: "), remedy=remedy)
         # The cause can name queues, and every access key can see this problem.

@@ -25,6 +25,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
 from trimaran.cluster.runtime.process import (
+    EXIT_INVALID_SETTINGS,
     configure_logging,
     die_with_parent,
     exit_on_unhandled_error,
@@ -137,7 +138,7 @@ async def _stop_at_access_key(client: ShardRouter, config: Config) -> None:
     await without_seal_key.wait_for_access_key(client, config.request_timeout_ms)
     remedy = "start it with --seal-key, naming the file that the access keys were created with"
     _log.critical("the cluster has access keys, but this node has no seal key", remedy=remedy)
-    os._exit(1)
+    os._exit(EXIT_INVALID_SETTINGS)
 
 
 def _connections_max(config: Config) -> tuple[int, int]:
