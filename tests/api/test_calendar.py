@@ -90,7 +90,7 @@ async def test_resume_warns_of_the_time_since_the_restore_point(node, capsys):
     await filled(node, retention_ms=30 * DAY_MS, delete_unused_after_ms=DAY_MS)
     await node.client.submit(MarkRestored(1, False, round(time.time() * 1000) - 5 * DAY_MS), timeout_ms=1000)
     asked = await cli(node, capsys, "cluster", "resume")
-    assert "5.0 days" in asked
+    assert "restore point (5 d) counts" in asked
     assert "ttl_ms" in asked
     assert "unless they are used soon: q" in asked
     assert "past their retention" not in asked

@@ -213,7 +213,7 @@ async def test_keyless_mode_accepts_local_requests_signed_or_not(node: Gateway) 
     ],
 )
 async def test_keyless_mode_rejects_proxies_and_browsers(node: Gateway, header: dict[str, str]) -> None:
-    with pytest.raises(RefusedError, match="only clients on the same machine") as raised:
+    with pytest.raises(RefusedError, match="only programs on the same machine") as raised:
         await Caller(node, in_json=True)("ListQueues", header)
     assert raised.value.details[:2] == (403, "AccessDenied")
     status, _, body = await fetch(node, "POST", "/", data=LIST, headers=header)

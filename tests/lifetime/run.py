@@ -150,7 +150,12 @@ class Run:
         life, site, plan = self._life, self._life.site, self._plan
         first = RELEASES.get(plan.first_release)
         site.is_encrypted = plan.is_encrypted and first is None
-        await deploy(site, first and checkout(first.name), knows_plain_http=not first or first.rolling_upgrade)
+        await deploy(
+            site,
+            first and checkout(first.name),
+            knows_plain_http=not first or first.rolling_upgrade,
+            configures_key=self._plan.seed % 3 == 0,
+        )
         if self._backlog:
             await self._backlog.create()
         await life.traffic.create()

@@ -102,7 +102,9 @@ async def _start_with_key_and_definitions(site: Site) -> None:
         machine.configure(admin_key_file=None, apply=None)
 
 
-async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool = True) -> None:
+async def deploy(
+    site: Site, release: Checkout | None, *, knows_plain_http: bool = True, configures_key: bool = False
+) -> None:
     """Deploy the release under test, or an earlier release that is to be upgraded."""
     await prepare_cluster(site)
     for machine in site.members if release else ():
@@ -110,7 +112,7 @@ async def deploy(site: Site, release: Checkout | None, *, knows_plain_http: bool
         machine.configure(raft=machine.raft, http=f"0.0.0.0:{HTTP_PORT}")  # older releases do not know `*`
         if not knows_plain_http:
             machine.configure(plain_http=None)
-    if not release and site.has_ca and level_of(site.release) > PUSH_LEVEL:
+    if configures_key and not release and level_of(site.release) > PUSH_LEVEL:
         await _start_with_key_and_definitions(site)
     else:
         await start_nodes(site, *site.members)
