@@ -24,7 +24,7 @@ SETTINGS = {
     "scrub_interval_ms": 10_000,
 }
 EARLIER_RESERVE_BYTES = 16 * MIB
-"""The smallest allowed. It keeps earlier releases from compacting, in which they take an empty body for damage."""
+"""The smallest allowed. With it, earlier releases seldom compact, so they leave that to the release under test."""
 EXAMPLE_NODES = "n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
 
 

@@ -10,6 +10,7 @@ from tests.lifetime.procedures.members import may_stop, restart_nodes
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
 from tests.manual.pages import code_blocks
+from tests.releases.checkout import WORKING_TREE
 
 PAGE, FILE = "encryption.md", "trimaran-certs/storage.key"
 NEW_KEY = commands(PAGE, "Encrypt a running cluster", "new-key")
@@ -71,7 +72,11 @@ async def start_with_wrong_storage_key(life: Life) -> None:
     listing = f"find {DATA} -printf '%p %s %T@\\n' | sort"
     before = await site.run(listing, on=machine)
     await site.run("trimaran encryption new-key wrong.key", on=machine)
-    output = await site.run(f"trimaran serve --config {CONFIG} --storage-key wrong.key", on=machine, codes=(1,))
+    output = await site.run(
+        f"trimaran serve --config {CONFIG} --storage-key wrong.key",
+        on=machine,
+        codes=(2 if site.release is WORKING_TREE else 1,),
+    )
     if "The data is intact" not in output or await site.run(listing, on=machine) != before:
         raise Violation(f"a wrong storage key changed files, or was not reported: {output}")
     await site.start(machine)
