@@ -1,4 +1,4 @@
-"""Tells whether this process runs in the container image, where some defaults and remedies differ."""
+"""Detects the container image, where some defaults differ, and adds its remedies to error messages."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ x-node: &node
   <<: *image
   depends_on:
     keys: {condition: service_completed_successfully}
-  healthcheck: # like `trimaran ready`, with a third of its CPU time
+  healthcheck: # like `trimaran ready`, but faster to start
     test: [CMD, python, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:7700/readyz', timeout=2)"]
     interval: 5s
     timeout: 3s

@@ -53,7 +53,7 @@ def ready(
 
 
 def _why_not_ready(url: str) -> str | None:
-    # This runs every few seconds, and importing the usual client would triple its CPU time.
+    # This runs every few seconds, and the usual client is slow to import.
     secure = [urllib.request.HTTPSHandler(context=tls_context())] if url.startswith("https:") else []
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), *secure)
     try:
@@ -65,8 +65,10 @@ def _why_not_ready(url: str) -> str | None:
         except (OSError, HTTPException, ValueError, LookupError, TypeError):
             return f"HTTP {refusal.code}"
     except (OSError, HTTPException, ValueError) as error:
-        is_plain_text_refused = isinstance(error, ConnectionResetError | HTTPException) and not secure
-        return f"{getattr(error, 'reason', error)}{'; if the node has HTTPS, use https://' * is_plain_text_refused}"
+        reason = str(getattr(error, "reason", error))
+        if isinstance(error, ConnectionResetError | HTTPException) and not secure:
+            return f"{reason}; if the node has HTTPS, use https://"
+        return reason
     except (LookupError, TypeError):
         return "the response is not that of a node"
     return "a definitions file was not applied; the node's log has the cause" if NOT_APPLIED in codes else None

@@ -1,4 +1,4 @@
-"""Tells invalid settings from the failures at start that can pass, so that a service manager retries only those."""
+"""The exit code of a failed start, which lets a service manager retry temporary failures but not invalid settings."""
 
 from __future__ import annotations
 
