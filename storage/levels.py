@@ -112,12 +112,18 @@ SNS_ENDPOINTS_LEVEL = 10
 """An HTTP subscription has a token for its `UnsubscribeURL`, and may spell `backoffFunction` in capitals."""
 RETRY_NOW_LEVEL = 10
 """The delay of messages that wait for a retry can be ended (`storage.rules.retries`)."""
+KEY_RECORD_LEVEL = 10
+"""Storage keys and seal keys are recorded, and secrets can be resealed (`storage.rules.key_record`)."""
 OWNERS_LEVEL = 10
 """The definitions file or the program that owns a resource is recorded (`storage.records.owners`)."""
 SQS_DEDUP_LEVEL = 10
 """An SQS send deduplicates in a queue that has no window of its own (`Send.dedup_window_ms`)."""
 COUNT_ONLY_READY_LEVEL = 10
 """The queue setting `count_only_ready`."""
+SEND_KEYS_LEVEL = 10
+"""One send can carry the idempotency keys of several requests (`Send.keys`)."""
+GRANTS_LEVEL = 10
+"""An access key may have several grants, trusts, and the role `subscriber`, whose changes carry `patterns`."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

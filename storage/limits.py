@@ -458,7 +458,23 @@ OWNER_SETTINGS_CHARACTERS_MAX = 96 * 1024
 """Total length of the names of a resource's settings that are recorded. The labels of a topic always fit."""
 
 ACCESS_PATTERNS_MAX = 16
-"""Maximum patterns of an access key. A request may have to be matched against each."""
+"""Maximum patterns of one grant of an access key."""
+
+ACCESS_GRANTS_MAX = 16
+"""Maximum grants of an access key."""
+
+ACCESS_TOTAL_PATTERNS_MAX = 64
+"""Maximum patterns in all grants of an access key. A request may have to be matched against each, and the list of all
+keys must fit into one frame."""
+
+ACCESS_TRUSTS_MAX = 16
+"""Maximum trusts of an access key."""
+
+TRUST_CLAIM_BYTES_MAX = 128
+"""Maximum size of the name of a trust's claim, which may be a URL."""
+
+TRUST_VALUE_BYTES_MAX = 512
+"""Maximum size of a trust's value. An OIDC subject has at most 255 characters, but a group's name may have more."""
 
 ACCESS_PATTERN_STARS_MAX = 8
 """Maximum `*` wildcards in a pattern. Names have no more distinguishable parts than this."""

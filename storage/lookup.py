@@ -11,6 +11,7 @@ from trimaran.storage.block import GarbledMessage, StoredMessage
 from trimaran.storage.bodies import read_block
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
+from trimaran.storage.records.key_record import NO_RECORD, KeyRecord, decode_key_record
 from trimaran.storage.records.push import PushTarget, decode_push_target
 from trimaran.storage.work.segments import slice_blocks
 
@@ -116,6 +117,12 @@ def find_migration(state: State) -> records.Migration | None:
     """Read the record of a migration from store format 2, if the state has one."""
     found = state.get(keys.MIGRATION_KEY)
     return None if found is None else records.decode_migration(found)
+
+
+def read_key_record(state: State) -> KeyRecord:
+    """Read the record of storage keys and seal keys. It is empty except in shard 0."""
+    found = state.get(keys.KEY_RECORD)
+    return NO_RECORD if found is None else decode_key_record(found)
 
 
 def find_push_target(state: State, queue: str) -> PushTarget | None:

@@ -49,6 +49,7 @@ from trimaran.storage.operations.entry import (
     is_query,
 )
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
 from trimaran.storage.operations.levels import AdoptMigration, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
 from trimaran.storage.operations.owners import SetOwner
@@ -69,7 +70,7 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.operations.registrations import RegistrationOperation
 from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, EndLeases, Extend, Nack
 from trimaran.storage.operations.shards.operations import (
     BeginSplit,
@@ -87,6 +88,7 @@ from trimaran.storage.rules import (
     access_keys,
     backup,
     idempotency,
+    key_record,
     messages,
     queues,
     quotas,
@@ -221,7 +223,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
         return Refused(CLUSTER_PAUSED)
     match operation:
         case Send():
-            return send(work, operation, bodies)
+            return _send_with_keys(work, operation, bodies) if operation.keys else send(work, operation, bodies)
         case Receive():
             return receive(work, operation)
         case Ack() | Nack() | Extend():
@@ -260,6 +262,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return adopt_migration(work, operation)
         case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
             return backup.apply(work, operation)
+        case RecordKeys() | RequireEncryption() | ResealSecret() | ResealPushTarget():
+            return key_record.apply(work, operation)
         case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
             return splits.apply(work, operation)
         case Forget():
@@ -305,4 +309,11 @@ def _apply_keyed(work: UnitOfWork, operation: Keyed, bodies: EntryBlock) -> Outc
         outcome = _dispatch(work, operation.operation, bodies)
         if _has_effect(outcome):
             idempotency.remember(work, operation, outcome)
+    return outcome
+
+
+def _send_with_keys(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refused:
+    outcome = idempotency.check_unused(work, operation.keys) or send(work, operation, bodies)
+    if type(outcome) is Sent:
+        idempotency.remember_parts(work, operation.keys, outcome)
     return outcome

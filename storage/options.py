@@ -121,3 +121,19 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
     def is_valid(self) -> bool:
         """Whether the count and the options are within the limits of the rules."""
         return self.count > 0 and self.options.is_valid
+
+
+def append_runs(runs: list[Run], count: int, added: list[Run], added_count: int) -> None:
+    """Extend the `runs` of `count` messages by those of `added_count` more. An empty list means no options.
+
+    Neighbours with equal options become one run, which the rules store as one record.
+    """
+    if not (runs or added):
+        return
+    if count and not runs:
+        runs.append(Run(count, Options()))
+    for run in added or [Run(added_count, Options())]:
+        if runs and runs[-1].options == run.options:
+            runs[-1] = Run(runs[-1].count + run.count, run.options)
+        else:
+            runs.append(run)

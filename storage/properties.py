@@ -8,7 +8,7 @@ They are empty for a plain text message, and otherwise a msgpack map:
     t   details that an attribute's value does not preserve: the type that the sender declared ("Number.int"), and the
         original text if several texts parse to the same value ("1.10")
     k   the routing key that the message was published with
-    s   SQS system attributes, such as AWSTraceHeader
+    s   the trace of an SQS or SNS request: AWSTraceHeader, traceparent and tracestate
     v   the entries of an SNS message with MessageStructure=json that HTTP endpoints get instead of its body
 
 Reading attributes only requires `a`. `t` serves clients that sent typed attributes and expect them back unchanged.

@@ -24,6 +24,8 @@ class Right(Enum):
     SEND = auto()
     RECEIVE = auto()
     """Receive and settle messages."""
+    SUBSCRIBE = auto()
+    """Create, change and delete those subscriptions of a topic whose queue the key manages."""
     MANAGE = auto()
     """Create, change, purge and delete queues; change and cancel single messages."""
     INSPECT = auto()

@@ -13,15 +13,18 @@ from trimaran.storage.subscription_queues import MARK, matched_name
 ADMIN = "admin"
 READ_ONLY_ROLES = ("monitor", "viewer")
 """Roles that exist from level 8 on."""
-ROLES = (*READ_ONLY_ROLES, "producer", "consumer", "manager", ADMIN)
-"""All roles, least privileged first. A manager has the rights of producers and consumers, and an admin has all
-rights.
+SUBSCRIBER = "subscriber"
+"""The role that subscribes a key's own queues to a topic. It exists from level 10 on."""
+ROLES = (*READ_ONLY_ROLES, "producer", "consumer", SUBSCRIBER, "manager", ADMIN)
+"""All roles, least privileged first. A manager has the rights of all roles before it, and an admin has all rights.
 """
 ALL_QUEUES = "*"
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)
 """The syntax of a pattern: a queue name with `*` wildcards."""
 KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
 """The syntax of an access key id, as AWS clients expect it."""
+ISSUER_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}", re.ASCII)
+"""The syntax of the name by which a trust refers to an issuer of tokens."""
 
 
 def is_pattern(text: str) -> bool:
@@ -32,6 +35,11 @@ def is_pattern(text: str) -> bool:
 def matches(pattern: str, name: str) -> bool:
     """Whether a pattern matches a name, or the topic's part of the name of a subscription queue."""
     return matches_whole(pattern, matched_name(name))
+
+
+def admits(patterns: Sequence[str], name: str) -> bool:
+    """Whether the field `patterns` of an operation admits a name. Without patterns, it admits all."""
+    return not patterns or any(matches(pattern, name) for pattern in patterns)
 
 
 def matches_whole(pattern: str, name: str) -> bool:

@@ -4,6 +4,7 @@
 
 A record is encrypted with the key that its salt derives. Nonces are random, because a counter would repeat after a
 disk or a virtual machine is rolled back. Changing the salt keeps each key far below GCM's limit of 2^32 random nonces.
+Clones of a running machine share the salt, so their nonces differ only once their kernels have reseeded.
 """
 
 from __future__ import annotations

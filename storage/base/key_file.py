@@ -12,10 +12,12 @@ from pathlib import Path
 
 from trimaran.storage.base.cipher import ID_BYTES, KEY_BYTES, StorageKey
 from trimaran.storage.base.disk import UnusableError
-from trimaran.storage.base.private_files import write_atomically
+from trimaran.storage.base.private_files import rewrite, write_atomically
 
 STORAGE_KEY = "storage.key"
 """The usual name of the file."""
+RETIRED_SUFFIX = ".retired"
+"""Appended to the name of a file of storage keys or seal keys, it names the file with their retired keys."""
 LOCATION_FILE = "storage-key.path"
 """The file in a data directory with the path of the node's key file, for commands that do not read its settings."""
 PREFIX = "trimaran-storage-key-"
@@ -76,11 +78,4 @@ def record_location(data: Path, path: Path | None) -> None:
 
 def write_keys(path: Path, keys: Sequence[StorageKey]) -> None:
     """Create or atomically replace a file of keys. An existing one keeps its owner and mode. Raises `OSError`."""
-    path = path.resolve()
-    before = path.stat() if path.exists() else None
-    write_atomically(path, (_HEADING + "".join(f"{PREFIX}{key.secret.hex()}  # {key.id}\n" for key in keys)).encode())
-    if before is not None:
-        after = path.stat()
-        if (before.st_uid, before.st_gid) != (after.st_uid, after.st_gid):
-            os.chown(path, before.st_uid, before.st_gid)
-        path.chmod(stat.S_IMODE(before.st_mode))
+    rewrite(path, (_HEADING + "".join(f"{PREFIX}{key.secret.hex()}  # {key.id}\n" for key in keys)).encode())

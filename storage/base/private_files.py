@@ -75,6 +75,18 @@ def write_atomically(path: Path, content: bytes, *, replace: bool = True, public
     return True
 
 
+def rewrite(path: Path, content: bytes) -> None:
+    """Like `write_atomically`, but an existing file keeps its owner and mode, and a link its target."""
+    path = path.resolve()
+    before = path.stat() if path.exists() else None
+    write_atomically(path, content)
+    if before is not None:
+        after = path.stat()
+        if (before.st_uid, before.st_gid) != (after.st_uid, after.st_gid):
+            os.chown(path, before.st_uid, before.st_gid)
+        path.chmod(stat.S_IMODE(before.st_mode))
+
+
 def _make_folders(path: Path) -> None:
     """Create the missing folders with mode 0700. `Path.mkdir(parents=True)` would apply the umask to the parents."""
     for folder in (*reversed(path.parents), path):

@@ -44,6 +44,7 @@ def find_key(directory: Path, keys: Sequence[StorageKey], key_id: str = "") -> S
         given = f"--storage-key has only {', '.join(each.id for each in keys)}" if keys else "--storage-key is not set"
         raise StorageKeyError(
             f"{directory} is encrypted with the key {key_id}, but {given}: give a file with that key, such as "
-            "another node's. The data is intact"
+            "another node's. If the key is retired, append it to the current file: cat storage.key.retired >> "
+            "storage.key. The data is intact"
         )
     return key

@@ -102,7 +102,8 @@ def _build(
         is_stateless = state.checkpoint.frame == 0 and log.last_index > 1
         if log.was_torn or log.has_lost_data or is_stateless or log.first_index > state.checkpoint.index + 1:
             raise ConversionError("it had to recover from a crash or from damage first: wait until the node is ready")
-        if key is None and decode_level(state.get(LEVEL_KEY)) < ENCRYPTION_LEVEL:
+        # A store without entries has no level yet. It belongs to a node that was refused for lack of a key.
+        if key is None and log.last_index > 1 and decode_level(state.get(LEVEL_KEY)) < ENCRYPTION_LEVEL:
             raise ConversionError(UPGRADE_FIRST)
         _Copy(state, log, tolerance, on_progress).write(directory / CONVERTING, keys[0], segment_bytes)
     return True

@@ -140,6 +140,7 @@ class DiskStore:
         try:
             key = find_key(self._directory, keys)
             self.is_encrypted = key is not None
+            self.key_id = "" if key is None else key.id
             files = open_folder(self._directory / STORE / LOG, key)
             witnessed = read_witness(self._directory / STORE)
             self._log = DiskLog(files, checkpoint, witnessed=witnessed, segment_bytes=self._segment_bytes)

@@ -2,15 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, READ_ONLY_ROLES_LEVEL
-from trimaran.storage.limits import ACCESS_NOTE_BYTES_MAX, ACCESS_PATTERNS_MAX, ACCESS_SEALED_BYTES_MAX, fits
+from trimaran.storage.levels import GRANTS_LEVEL, LEVEL_MIN, READ_ONLY_ROLES_LEVEL
+from trimaran.storage.limits import (
+    ACCESS_GRANTS_MAX,
+    ACCESS_NOTE_BYTES_MAX,
+    ACCESS_PATTERNS_MAX,
+    ACCESS_SEALED_BYTES_MAX,
+    ACCESS_TOTAL_PATTERNS_MAX,
+    ACCESS_TRUSTS_MAX,
+    TRUST_CLAIM_BYTES_MAX,
+    TRUST_VALUE_BYTES_MAX,
+    fits,
+)
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
-from trimaran.storage.records import AccessKey, Quota
+from trimaran.storage.records import AccessKey, ExtendedAccessKey, KeyGrant, Quota, Trust
 from trimaran.storage.rights import Right
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, READ_ONLY_ROLES, ROLES, is_pattern
+from trimaran.storage.roles import (
+    ADMIN,
+    ALL_QUEUES,
+    ISSUER_NAME,
+    KEY_ID,
+    READ_ONLY_ROLES,
+    ROLES,
+    SUBSCRIBER,
+    is_pattern,
+)
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
@@ -33,25 +54,49 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
     roles: list[str]
     queues: list[str]
     note: str = ""
+    more_grants: list[KeyGrant] = []
+    trusts: list[Trust] = []
 
     @property
     def is_valid(self) -> bool:
         """See `Command`."""
+        grants = [KeyGrant(tuple(self.roles), tuple(self.queues)), *self.more_grants]
         return (
             KEY_ID.fullmatch(self.id) is not None
             and 0 < len(self.sealed) <= ACCESS_SEALED_BYTES_MAX
-            and 0 < len(set(self.roles)) == len(self.roles)
-            and set(self.roles) <= set(ROLES)
-            and 0 < len(self.queues) <= ACCESS_PATTERNS_MAX
-            and all(map(is_pattern, self.queues))
-            and (ADMIN not in self.roles or self.queues == [ALL_QUEUES])
+            and len(grants) <= ACCESS_GRANTS_MAX
+            and sum(len(grant.queues) for grant in grants) <= ACCESS_TOTAL_PATTERNS_MAX
+            and all(map(_is_valid_grant, grants))
+            and not (self.more_grants and any(ADMIN in grant.roles for grant in grants))
+            and len(self.trusts) <= ACCESS_TRUSTS_MAX
+            and all(map(_is_valid_trust, self.trusts))
             and fits(self.note, ACCESS_NOTE_BYTES_MAX)
         )
 
     @property
     def level_required_by_values(self) -> int:
         """See `Returns`."""
+        if self.more_grants or self.trusts or SUBSCRIBER in self.roles:
+            return GRANTS_LEVEL
         return READ_ONLY_ROLES_LEVEL if any(role in READ_ONLY_ROLES for role in self.roles) else LEVEL_MIN
+
+
+def _is_valid_grant(grant: KeyGrant) -> bool:
+    return (
+        0 < len(set(grant.roles)) == len(grant.roles)
+        and set(grant.roles) <= set(ROLES)
+        and 0 < len(grant.queues) <= ACCESS_PATTERNS_MAX
+        and all(map(is_pattern, grant.queues))
+        and (ADMIN not in grant.roles or grant.queues == (ALL_QUEUES,))
+    )
+
+
+def _is_valid_trust(trust: Trust) -> bool:
+    return (
+        ISSUER_NAME.fullmatch(trust.issuer) is not None
+        and 0 < len(trust.claim.encode()) <= TRUST_CLAIM_BYTES_MAX
+        and 0 < len(trust.value.encode()) <= TRUST_VALUE_BYTES_MAX
+    )
 
 
 class RevokeAccessKey(Command[Done], frozen=True, tag=27):
@@ -88,15 +133,27 @@ class AccessKeyCreated(msgspec.Struct, array_like=True, frozen=True, tag=18):
     key: AccessKey
 
 
+class ExtendedAccessKeyCreated(AccessKeyCreated, frozen=True, tag=200):
+    """An access key with several grants or with trusts was created."""
+
+    key: ExtendedAccessKey
+
+
 class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=51):
     """All access keys, and all quotas."""
 
-    keys: list[AccessKey]
+    keys: Sequence[AccessKey]
     changed_index: int
     """The index of the log entry that last created or revoked a key, or set a quota; 0 if there was none."""
     quotas: list[Quota] = []
 
 
+class ExtendedAccessKeyList(AccessKeyList, frozen=True, tag=201):
+    """The list, if any key has several grants or a trust."""
+
+    keys: Sequence[ExtendedAccessKey]
+
+
 AccessKeyOperation = CreateAccessKey | RevokeAccessKey
 AccessKeyQuery = ListAccessKeys
-AccessKeyOutcome = AccessKeyCreated | AccessKeyList
+AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyList | ExtendedAccessKeyList

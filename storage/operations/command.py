@@ -74,6 +74,11 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
         return [Need(right, getattr(self, field) if field and right is not Right.ADMINISTER else None)]
 
     @property
+    def patterns_right(self) -> Right:
+        """The right that an access key must have on the names that the field `patterns` admits."""
+        return self.traits.right
+
+    @property
     def adds_data(self) -> bool:
         """Whether it is refused while the disks are full."""
         return False

@@ -45,6 +45,7 @@ from trimaran.storage.operations.aws import (
 from trimaran.storage.operations.backup import BackupOperation, BackupStatus, GetBackupStatus
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.key_record import KeyRecordOperation
 from trimaran.storage.operations.levels import (
     AdoptMigration,
     CurrentLevel,
@@ -169,7 +170,8 @@ class Keyed(Command[Any], frozen=True, tag=11):
     @property
     def is_valid(self) -> bool:
         """See `Command`."""
-        return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX)
+        has_more_keys = type(self.operation) is Send and bool(self.operation.keys)
+        return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX) and not has_more_keys
 
     @property
     def level_required_by_values(self) -> int:
@@ -208,6 +210,7 @@ Change = (
     | EndLeases
     | ReportPushHealth
     | BackupOperation
+    | KeyRecordOperation
     | ShardOperation
 )
 

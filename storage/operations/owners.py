@@ -45,6 +45,8 @@ class SetOwner(Command[Done], frozen=True, tag=190):
     resource: str
     scope: list[str]
     file_settings: list[str] = []
+    patterns: list[str] = []
+    """If the resource is a subscription, its queue must match one of these; if empty, any queue."""
 
     @property
     def is_valid(self) -> bool:
@@ -63,7 +65,8 @@ class SetOwner(Command[Done], frozen=True, tag=190):
 
     def required_rights(self) -> list[Need]:
         """See `Returns`."""
-        return [Need(Right.MANAGE, name_of(self.resource))]
+        right = Right.SUBSCRIBE if self.resource.startswith("subscription:") else Right.MANAGE
+        return [Need(right, name_of(self.resource))]
 
 
 class ListOwners(Returns["OwnerList"], frozen=True, tag=191):

@@ -77,6 +77,11 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
         """Also require the right to send to `to`. Without one, `patterns` restricts the destinations."""
         return [Need(Right.MANAGE, self.queue), *(Need(Right.SEND, name) for name in distinct(self.to))]
 
+    @property
+    def patterns_right(self) -> Right:
+        """See `Returns`. An undo takes messages out of the queues, after which the key can read them."""
+        return Right.RECEIVE if self.undo else Right.SEND
+
 
 class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
     """Stop a task, leaving moved messages where they are. Succeeds if the task has already ended."""
@@ -122,6 +127,11 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
     def is_valid(self) -> bool:
         """See `Command`."""
         return 0 <= self.message_id < ID_END
+
+    @property
+    def patterns_right(self) -> Right:
+        """See `Returns`."""
+        return Right.SEND
 
 
 class StepRedrive(Command[Done], frozen=True, tag=25):
@@ -183,6 +193,11 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
     after: int = 0
     """Only ids above this one."""
     patterns: list[str] = []
+
+    @property
+    def patterns_right(self) -> Right:
+        """See `Returns`."""
+        return Right.SEND
 
     @property
     def level_required_by_values(self) -> int:

@@ -7,7 +7,7 @@ from typing import Literal, Self
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, OWNERS_LEVEL, SNS_LEVEL
+from trimaran.storage.levels import GRANTS_LEVEL, LEVEL_MIN, OWNERS_LEVEL, SNS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
@@ -85,7 +85,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
 
     traits = CommandTraits(
         LEVEL_MIN,
-        Right.MANAGE,
+        Right.SUBSCRIBE,
         Scope.TOPIC,
         adds_data=True,
         runs_while_paused=True,
@@ -107,6 +107,8 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     """Whether to allow a queue that does not exist yet."""
     by_program: bool = False
     """Whether a running program declares it (`storage.records.owners`)."""
+    patterns: list[str] = []
+    """The queue of the subscription that it replaces must match one of these; if empty, any queue."""
 
     @property
     def is_valid(self) -> bool:
@@ -121,7 +123,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     @property
     def level_required_by_values(self) -> int:
         """See `Returns`."""
-        return OWNERS_LEVEL if self.by_program else LEVEL_MIN
+        return GRANTS_LEVEL if self.patterns else OWNERS_LEVEL if self.by_program else LEVEL_MIN
 
     def without_optional_values(self) -> Self:
         """See `Returns`."""
@@ -135,7 +137,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     def required_rights(self) -> list[Need]:
         """Also require the right to send to its queues, because the cluster will send there."""
         targets = [self.queue, *distinct(self.dead_letter_queue)]
-        return [Need(Right.MANAGE, self.topic), *(Need(Right.SEND, name) for name in targets)]
+        return [Need(Right.SUBSCRIBE, self.topic), *(Need(Right.SEND, name) for name in targets)]
 
 
 class DeleteSubscription(Command[Done], frozen=True, tag=18):
@@ -143,7 +145,7 @@ class DeleteSubscription(Command[Done], frozen=True, tag=18):
 
     traits = CommandTraits(
         LEVEL_MIN,
-        Right.MANAGE,
+        Right.SUBSCRIBE,
         Scope.TOPIC,
         adds_data=False,
         runs_while_paused=True,
@@ -153,6 +155,13 @@ class DeleteSubscription(Command[Done], frozen=True, tag=18):
 
     topic: str
     name: str
+    patterns: list[str] = []
+    """The subscription's queue must match one of these; if empty, any queue."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return GRANTS_LEVEL if self.patterns else LEVEL_MIN
 
 
 # --- queries ----------------------------------------------------------------------------------------------------------

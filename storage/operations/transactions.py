@@ -56,6 +56,7 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
         return (
             0 < len(self.steps) <= TRANSACTION_STEPS_MAX
             and all(step.is_valid for step in self.steps)
+            and not any(send.keys for send in self.sends)
             and sum(map(count_messages, self.steps)) <= TRANSACTION_MESSAGES_MAX
         )
 

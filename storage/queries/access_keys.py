@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.operations.access_keys import AccessKeyList
+from trimaran.storage.operations.access_keys import AccessKeyList, ExtendedAccessKeyList
 from trimaran.storage.work import usage
 
 
@@ -16,9 +16,9 @@ def access_changed_index(state: State) -> int:
 
 def answer(state: State) -> AccessKeyList:
     """List the access keys and the quotas."""
-    found = state.scan(keys.ACCESS, b"\x00")
-    return AccessKeyList(
-        [records.decode_access_key(record) for _, record in found],
-        access_changed_index(state),
-        list(usage.table(state).values()),
-    )
+    found = [records.decode_extended_access_key(record) for _, record in state.scan(keys.ACCESS, b"\x00")]
+    changed_index = access_changed_index(state)
+    quotas = list(usage.table(state).values())
+    if any(key.more_grants or key.trusts for key in found):
+        return ExtendedAccessKeyList(found, changed_index, quotas)
+    return AccessKeyList([key.shortest() for key in found], changed_index, quotas)

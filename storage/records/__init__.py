@@ -49,7 +49,7 @@ types may not, because stores of older releases are decoded with them.
     K INDEX OWNER        [KEY u32]  the idempotency keys that access key OWNER used in log entry INDEX, with their sizes
     O OWNER              u64        the total size of the idempotency records of access key OWNER
     A                    AccessSummary  the number of access keys, and the log index of their last change
-    A ID                 AccessKey  an access key, by id
+    A ID                 AccessKey  an access key, by id; an ExtendedAccessKey if it has several grants or a trust
     L                    [Quota]    the quotas, sorted by pattern
     U HOLDER             Usage      the usage of an access key or a quota pattern
     U 0xff HOLDER        u32        the overhead that the quota counts for each message; absent if set at level 7
@@ -59,6 +59,7 @@ types may not, because stores of older releases are decoded with them.
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
     Vs                   u64        when an existing cluster was raised to level 9
+    Vk                   KeyRecord  the ids of the storage keys and seal keys, and whether encryption is required
     Vc                   Calendar   the steps of the calendar against cluster time; absent if there were none
     Vb                   LastBackup the newest restore point that a backup process has reported
     Vr                   Restore    present only in a cluster that was restored from a backup
@@ -133,7 +134,7 @@ Invariants, checked by the model test after every step:
     a queue's unindexed = its `F` keys with a chunk, all of which exist;  `F NUMBER 0` exists ⇔ a filter index is behind
     among indexed messages, a filter index contains exactly those that match its filter
     `a DUE NAME` exists for exactly the `next_ms` of schedules that are neither paused nor finished
-    `A` = the number of access keys, and the number of admin keys
+    `A` = the number of access keys, and the number of admin keys without a trust
     a queue's histories = its `Y` keys, each of which has its `y`;  a timer for them exists if there are any
     every `N` has the `y` of its chunk;  a queue's notes_bytes = the total size of its `N` records
     every `B` has its chunk;  a timer `E` exists for exactly their `check_ms`
@@ -148,13 +149,17 @@ from trimaran.storage.records.backup import LastBackup, Restore, decode_last_bac
 from trimaran.storage.records.clients import (
     AccessKey,
     AccessSummary,
+    ExtendedAccessKey,
     IdempotencyRecord,
+    KeyGrant,
     Quota,
     Registration,
     Session,
+    Trust,
     Usage,
     decode_access,
     decode_access_key,
+    decode_extended_access_key,
     decode_idempotency_record,
     decode_outcomes,
     decode_quotas,
@@ -244,12 +249,14 @@ __all__ = [
     "DeadLetterInfo",
     "Dedup",
     "Event",
+    "ExtendedAccessKey",
     "Extras",
     "FilterIndex",
     "Forward",
     "Group",
     "History",
     "IdempotencyRecord",
+    "KeyGrant",
     "LastBackup",
     "Lifetime",
     "Migration",
@@ -276,6 +283,7 @@ __all__ = [
     "SigningKey",
     "Subscription",
     "Topic",
+    "Trust",
     "Usage",
     "decode_access",
     "decode_access_key",
@@ -283,6 +291,7 @@ __all__ = [
     "decode_chunk",
     "decode_consumer_filter",
     "decode_dedup",
+    "decode_extended_access_key",
     "decode_forward",
     "decode_group",
     "decode_history",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.roles import ADMIN
 
 
 class Session(msgspec.Struct, array_like=True):
@@ -30,13 +31,29 @@ class AccessSummary(msgspec.Struct, array_like=True, frozen=True):
 
     keys: int = 0
     admins: int = 0
-    """The number of admin keys."""
+    """The number of admin keys without a trust."""
     changed_index: int = 0
     """The index of the log entry that last created or revoked a key, or changed a quota."""
 
 
+class KeyGrant(msgspec.Struct, array_like=True, frozen=True):
+    """Roles, and the patterns of the names on which an access key has them."""
+
+    roles: tuple[str, ...]
+    queues: tuple[str, ...]
+
+
+class Trust(msgspec.Struct, array_like=True, frozen=True):
+    """The holder of a token from `issuer`, in which `claim` has exactly `value`, may get a temporary key."""
+
+    issuer: str
+    """The name of the issuer in the nodes' settings."""
+    claim: str
+    value: str
+
+
 class AccessKey(msgspec.Struct, array_like=True, frozen=True):
-    """An access key."""
+    """An access key. `roles` and `queues` are only its first grant, so read `grants`."""
 
     id: str
     sealed: bytes
@@ -46,6 +63,39 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
     """Patterns for the queue names that the key may access."""
     note: str = ""
     created_ms: Instant = 0
+
+    @property
+    def more_grants(self) -> list[KeyGrant]:
+        """The grants after the first. Only an `ExtendedAccessKey` has any."""
+        return []
+
+    @property
+    def trusts(self) -> list[Trust]:
+        """The identities that may get a temporary key. Only an `ExtendedAccessKey` has any."""
+        return []
+
+    @property
+    def grants(self) -> tuple[KeyGrant, ...]:
+        """All grants."""
+        return (KeyGrant(tuple(self.roles), tuple(self.queues)), *self.more_grants)
+
+    @property
+    def is_permanent_admin(self) -> bool:
+        """Whether it is an admin key that works while every issuer is down. An admin key has only one grant."""
+        return ADMIN in self.roles and not self.trusts
+
+
+class ExtendedAccessKey(AccessKey, frozen=True):
+    """An access key with several grants or with trusts. Written from level 10 on, and only for such keys."""
+
+    more_grants: list[KeyGrant] = []
+    trusts: list[Trust] = []
+
+    def shortest(self) -> AccessKey:
+        """Return the key in the form in which it is stored."""
+        if self.more_grants or self.trusts:
+            return self
+        return AccessKey(self.id, self.sealed, self.roles, self.queues, self.note, self.created_ms)
 
 
 class Quota(msgspec.Struct, array_like=True, frozen=True):
@@ -88,7 +138,12 @@ decode_session = msgspec.msgpack.Decoder(Session).decode
 decode_outcomes = msgspec.msgpack.Decoder(list[bytes]).decode
 decode_idempotency_record = msgspec.msgpack.Decoder(IdempotencyRecord).decode
 decode_access = msgspec.msgpack.Decoder(AccessSummary).decode
-decode_access_key = msgspec.msgpack.Decoder(AccessKey).decode
+decode_extended_access_key = msgspec.msgpack.Decoder(ExtendedAccessKey).decode
 decode_quotas = msgspec.msgpack.Decoder(list[Quota]).decode
 decode_usage = msgspec.msgpack.Decoder(Usage).decode
 decode_registration = msgspec.msgpack.Decoder(Registration).decode
+
+
+def decode_access_key(record: bytes | memoryview) -> AccessKey:
+    """Decode an access key of either form. Encoding the result gives the same bytes."""
+    return decode_extended_access_key(record).shortest()

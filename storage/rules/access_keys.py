@@ -1,7 +1,7 @@
 """Access keys. They are part of the replicated state, so every replica has the same ones. Gateways enforce them.
 
-A key's secret is sealed with a key that is not in any store, and only gateways unseal it. A key's roles determine the
-allowed actions, and its patterns the allowed queues. A `*` matches zero or more characters.
+A key's secret is sealed with a key that is not in any store, and only gateways unseal it. Each of its grants has
+roles, which determine the allowed actions, and patterns, which determine the names on which they are allowed.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
     AccessKeyOperation,
     CreateAccessKey,
+    ExtendedAccessKeyCreated,
     RevokeAccessKey,
 )
 from trimaran.storage.operations.command import Done, level_of
@@ -29,8 +30,7 @@ from trimaran.storage.operations.refusals import (
     MALFORMED,
     Refused,
 )
-from trimaran.storage.records import AccessKey, AccessSummary
-from trimaran.storage.roles import ADMIN
+from trimaran.storage.records import AccessSummary, ExtendedAccessKey
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -44,7 +44,7 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 
 
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
-    """Create a key. The first must be an admin key, so that further keys can be created."""
+    """Create a key. The first must be an admin key without a trust, so that keys can be managed without an issuer."""
     if level_of(operation) > work.level:
         # A release whose highest level is the current one refuses this operation in the same way.
         return Refused(MALFORMED)
@@ -53,24 +53,22 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
         return Refused(ACCESS_KEY_EXISTS)
     if access.keys >= ACCESS_KEYS_MAX:
         return Refused(ACCESS_KEY_LIMIT, ACCESS_KEYS_MAX)
-    is_admin = ADMIN in operation.roles
+    key = ExtendedAccessKey(**msgspec.structs.asdict(operation), created_ms=work.now_ms).shortest()
+    is_admin = key.is_permanent_admin
     if not (access.admins or is_admin):
         return Refused(FIRST_ADMIN)
-    key = AccessKey(
-        operation.id, operation.sealed, operation.roles, operation.queues, operation.note, created_ms=work.now_ms
-    )
     work.state.put(keys.access_key(key.id), records.encode(key))
     _put(work, AccessSummary(access.keys + 1, access.admins + is_admin, work.index))
-    return AccessKeyCreated(key)
+    return ExtendedAccessKeyCreated(key) if isinstance(key, ExtendedAccessKey) else AccessKeyCreated(key)
 
 
 def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
-    """Revoke a key. The last admin key must be revoked last, or the remaining keys could not be managed."""
+    """Revoke a key. The last admin key without a trust must be revoked last, or the others might not be manageable."""
     access = _access(work)
     found = work.state.get(keys.access_key(operation.id))
     if found is None:
         return Refused(ACCESS_KEY_NOT_FOUND)
-    is_admin = ADMIN in records.decode_access_key(found).roles
+    is_admin = records.decode_access_key(found).is_permanent_admin
     if is_admin and access.admins == 1 and access.keys > 1:
         return Refused(LAST_ADMIN)
     work.state.delete(keys.access_key(operation.id))

@@ -8,7 +8,10 @@ from typing import NamedTuple
 import msgspec
 
 from trimaran.storage.block import ROW_BYTES, lengths
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.options import Options, Run
+from trimaran.storage.records import Queue
+from trimaran.storage.work.unit_of_work import UnitOfWork
 
 PLAIN = Options()
 
@@ -76,3 +79,12 @@ def batches_of(runs: list[Run]) -> list[Batch]:
     """Convert the runs of a send into batches with their positions in the block."""
     ends = accumulate(run.count for run in runs)
     return [Batch(end - run.count, run.count, run.options) for run, end in zip(runs, ends, strict=True)]
+
+
+def due_ms_of(work: UnitOfWork, queue: Queue, options: Options) -> int:
+    """Return the earliest delivery time of a message, or 0 if it is ready now."""
+    if options.at_ms:
+        due_ms = read_calendar(work.state).instant_of(options.at_ms)
+        return due_ms if due_ms > work.now_ms else 0
+    delay_ms = queue.settings.delay_ms if options.delay_ms < 0 else options.delay_ms
+    return work.now_ms + delay_ms if delay_ms else 0

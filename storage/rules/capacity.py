@@ -6,7 +6,7 @@ from trimaran.storage import keys
 from trimaran.storage.limits import DEAD_LETTER_STEPS, EVICTION_OWN_CHUNKS
 from trimaran.storage.operations.refusals import QUEUE_FULL, Refused
 from trimaran.storage.records import Queue
-from trimaran.storage.rules.batches import BatchPart
+from trimaran.storage.rules.batches import BatchPart, due_ms_of
 from trimaran.storage.rules.dead_letters import OVERFLOW, available_dead_letter_queue, move_to_dead_letters
 from trimaran.storage.work import history, usage
 from trimaran.storage.work.chunks import OpenChunk
@@ -27,6 +27,8 @@ def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], size
         refused = usage.refuse_bytes(work, queue.name, queue.owner, uncounted_size + size, uncounted + count)
         if refused is not None or not (settings.messages_max or settings.bytes_max):
             return refused
+    if settings.count_only_ready:
+        count = sum(part.count for part in new if not due_ms_of(work, queue, part.options))
     return fit_or_evict(work, queue, count, size)
 
 

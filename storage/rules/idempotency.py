@@ -21,6 +21,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.entry import Keyed, Outcome, decode_outcome, encode_outcome
 from trimaran.storage.operations.refusals import IDEMPOTENCY_MISMATCH, IDEMPOTENCY_WINDOW_FULL, Refused
+from trimaran.storage.operations.send import SendKey, Sent
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
 from trimaran.storage.records import IdempotencyRecord
 from trimaran.storage.work.sessions import OpenIdempotencyKeys
@@ -59,12 +60,35 @@ def remember(work: UnitOfWork, operation: Keyed, outcome: Outcome) -> None:
     """
     if isinstance(outcome, Settled) and outcome.stale and _claimed(operation) == len(outcome.stale):
         return
+    _store(work, operation, outcome)
+
+
+def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
+    """Return a refusal unless all keys of a combined send are new and distinct, and may be stored.
+
+    Like a single record, the records of one send may take an access key beyond `KEYS_BYTES_MAX`.
+    """
+    names = [keys.idempotency_record_key(each.key) for each in send_keys]
+    if len(set(names)) < len(names) or any(map(work.state.get, names)):
+        return Refused(IDEMPOTENCY_MISMATCH)
+    if any(_keys_of(work, owner).total_bytes >= KEYS_BYTES_MAX for owner in {each.owner: None for each in send_keys}):
+        return Refused(IDEMPOTENCY_WINDOW_FULL, KEYS_BYTES_MAX)
+    return None
+
+
+def remember_parts(work: UnitOfWork, send_keys: list[SendKey], sent: Sent) -> None:
+    """Store each request's part of a combined send's outcome under its key."""
+    for each, own in zip(send_keys, sent.parts([(each.first, each.count) for each in send_keys]), strict=True):
+        _store(work, each, own)
+
+
+def _store(work: UnitOfWork, keyed: Keyed | SendKey, outcome: Outcome) -> None:
     encoded = encode_outcome(outcome)
-    record = records.encode(IdempotencyRecord(operation.fingerprint, encoded))
-    work.state.put(keys.idempotency_record_key(operation.key), record)
-    memory = _keys_of(work, operation.owner)
+    record = records.encode(IdempotencyRecord(keyed.fingerprint, encoded))
+    work.state.put(keys.idempotency_record_key(keyed.key), record)
+    memory = _keys_of(work, keyed.owner)
     size = KEY_BYTES + len(encoded)
-    memory.used.append(_USED.pack(operation.key, size))
+    memory.used.append(_USED.pack(keyed.key, size))
     memory.total_bytes += size
     work.shard.keys += 1
 

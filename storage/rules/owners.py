@@ -10,6 +10,8 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.roles import admits
+from trimaran.storage.rules.topics import find_subscription
 from trimaran.storage.work import owners
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -28,8 +30,10 @@ def set_owner(work: UnitOfWork, operation: SetOwner) -> Done | Refused:
     kind, name, *subscription = operation.resource.split(":")
     if subscription:
         topic = work.topic(name)
-        if topic is None or work.state.get(keys.subscription_key(topic.number, subscription[0])) is None:
+        if topic is None or (found := find_subscription(work, topic, subscription[0])) is None:
             return Refused(refusals.SUBSCRIPTION_NOT_FOUND)
+        if not admits(operation.patterns, found.queue):
+            return Refused(refusals.SUBSCRIPTION_FORBIDDEN)
     else:
         key_of, refusal = _KINDS[kind]
         if work.state.get(key_of(name)) is None:

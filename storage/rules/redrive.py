@@ -47,7 +47,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
-from trimaran.storage.roles import matches
+from trimaran.storage.roles import admits
 from trimaran.storage.rules.dead_letters import move
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.rules.shards.links import reachable_queue
@@ -100,7 +100,7 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
         to = queue.name
         wanted = EVERY_LETTER
         messages = undone.moved
-        targets = [each for each in undone.targets if _is_for(operation.patterns, each.queue)]
+        targets = [each for each in undone.targets if admits(operation.patterns, each.queue)]
     elif to:
         target = work.queue(to)
         if target is None:
@@ -405,13 +405,9 @@ def destination(to: str, segment: Segment, patterns: Sequence[str]) -> str:
     """Return a dead letter's destination: `to`, or else its source queue. Empty if that is unknown or not allowed."""
     if to:
         return to
-    if segment.dead is None or segment.redriven or not _is_for(patterns, segment.dead.queue):
+    if segment.dead is None or segment.redriven or not admits(patterns, segment.dead.queue):
         return ""
     return segment.dead.queue
-
-
-def _is_for(patterns: Sequence[str], name: str) -> bool:
-    return not patterns or any(matches(pattern, name) for pattern in patterns)
 
 
 def is_dead_letter(queue: Queue, segment: Segment) -> bool:

@@ -6,7 +6,6 @@ import struct
 
 import msgspec
 
-from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.refusals import (
@@ -30,6 +29,7 @@ from trimaran.storage.rules.batches import (
     ParsedBlock,
     Source,
     batches_of,
+    due_ms_of,
     read_block,
 )
 from trimaran.storage.rules.capacity import ensure_capacity
@@ -169,7 +169,7 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
     begin = block.places[first]
     end = block.places[first + count]
     blocks = BlockSlice(block.bodies.offset, len(block.sizes), first, count, begin, end - begin)
-    due_ms = _due_ms(work, queue, batch.options)
+    due_ms = due_ms_of(work, queue, batch.options)
     extras = _extras(work, queue, batch, due_ms, source)
     is_plain = extras is None and not due_ms
     tail_id = work.tails.get(queue.number) if is_plain else None
@@ -196,7 +196,7 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
 def send_stored(work: UnitOfWork, queue: Queue, stored: Chunk, options: Options) -> int:
     """Add the single message of a chunk that is in no queue, without any check. Returns its id."""
     message_id = queue.next_id
-    due_ms = _due_ms(work, queue, options)
+    due_ms = due_ms_of(work, queue, options)
     queue.next_id += 1
     queue.counts.sent += 1
     queue.bytes += stored.blocks[0].size
@@ -220,15 +220,6 @@ def _extend(segments: list[Segment], first: int, count: int) -> None:
         last.count += count
     else:
         segments.append(Segment(first, count))
-
-
-def _due_ms(work: UnitOfWork, queue: Queue, options: Options) -> int:
-    """Return the earliest delivery time of a message, or 0 if it is ready now."""
-    if options.at_ms:
-        due_ms = read_calendar(work.state).instant_of(options.at_ms)
-        return due_ms if due_ms > work.now_ms else 0
-    delay_ms = queue.settings.delay_ms if options.delay_ms < 0 else options.delay_ms
-    return work.now_ms + delay_ms if delay_ms else 0
 
 
 def _extras(work: UnitOfWork, queue: Queue, batch: Batch, due_ms: int, source: Source | None) -> Extras | None:

@@ -132,9 +132,10 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
         work.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
         return 0
     with work.chunk(queue, chunk_id) as chunk:
-        if any(segment.token <= 0 and segment.due_ms == due_ms for segment in chunk.segments):
-            calendar_time.follow_calendar(chunk)
-        ended = [segment for segment in chunk.segments if segment.due_ms == due_ms][:steps_max]
+        ended = [segment for segment in chunk.segments if segment.due_ms == due_ms]
+        if any(segment.token <= 0 for segment in ended) and calendar_time.follow_calendar(chunk):
+            ended = [segment for segment in chunk.segments if segment.due_ms == due_ms]
+        del ended[steps_max:]
         if ended:
             activity.touch(work, queue)
         lifetimes.restart(chunk, [segment for segment in ended if segment.token <= 0], due_ms)

@@ -21,6 +21,7 @@ from trimaran.storage.operations.refusals import (
     QUEUE_NOT_FOUND,
     SETTINGS_CHANGED,
     SUBSCRIPTION_CHANGED,
+    SUBSCRIPTION_FORBIDDEN,
     SUBSCRIPTION_LIMIT,
     SUBSCRIPTION_NOT_FOUND,
     TOPIC_FIXED,
@@ -38,6 +39,7 @@ from trimaran.storage.operations.topics import (
     TopicPut,
 )
 from trimaran.storage.records import Queue, Subscription, Topic
+from trimaran.storage.roles import admits
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
@@ -129,6 +131,8 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
     if queue is not None and not is_compatible(topic, queue):
         return Refused(TOPIC_KIND)
     old = find_subscription(work, topic, operation.name)
+    if old is not None and not admits(operation.patterns, old.queue):
+        return Refused(SUBSCRIPTION_FORBIDDEN)
     if old is not None and old.queue != operation.queue and is_subscription_queue(old.queue):
         return Refused(MANAGED_BY_SNS)
     if operation.instead_of not in (-1, 0 if old is None else old.version):
@@ -167,6 +171,8 @@ def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outc
         return Refused(TOPIC_NOT_FOUND)
     if (subscription := find_subscription(work, topic, operation.name)) is None:
         return Refused(SUBSCRIPTION_NOT_FOUND)
+    if not admits(operation.patterns, subscription.queue):
+        return Refused(SUBSCRIPTION_FORBIDDEN)
     if is_subscription_queue(subscription.queue):
         delete_queue(work, DeleteQueue(subscription.queue))
     work.state.delete(keys.subscription_key(topic.number, operation.name))

@@ -49,15 +49,19 @@ def lifetime_for(work: UnitOfWork, ttl_ms: int, at_ms: int, due_ms: int) -> Date
     return DatedLifetime(ttl_ms)
 
 
-def follow_calendar(chunk: OpenChunk) -> None:
-    """Update the due time of the messages that wait for a date. Their time to live counts from the new one."""
+def follow_calendar(chunk: OpenChunk) -> bool:
+    """Update the due time of the messages that wait for a date, and return whether any needed that.
+
+    Their time to live counts from the new due time.
+    """
     work = chunk.work
     record = chunk.record
     number = chunk.queue.number
     lifetime = lifetimes.read(work, number, chunk.id)
-    waiting = [each for each in chunk.segments if lifetime.at_ms and each.token <= 0 and each.due_ms == lifetime.due_ms]
-    if not waiting or (due_ms := read_calendar(work.state).instant_of(lifetime.at_ms)) == lifetime.due_ms:
-        return
+    if not lifetime.at_ms or (due_ms := read_calendar(work.state).instant_of(lifetime.at_ms)) == lifetime.due_ms:
+        return False
+    if not (waiting := [each for each in chunk.segments if each.token <= 0 and each.due_ms == lifetime.due_ms]):
+        return False
     lifetime.due_ms = max(due_ms, work.now_ms)
     lifetimes.write(work, number, chunk.id, lifetime)
     for segment in waiting:
@@ -67,6 +71,7 @@ def follow_calendar(chunk: OpenChunk) -> None:
         work.cancel_timer(record.extras.expires_ms, keys.TIMER_EXPIRY, subject)
         record.extras = msgspec.structs.replace(record.extras, expires_ms=lifetime.due_ms + lifetime.ttl_ms)
         work.set_timer(record.extras.expires_ms, keys.TIMER_EXPIRY, subject)
+    return True
 
 
 def dates_due(work: UnitOfWork, start: bytes, steps_max: int) -> int:

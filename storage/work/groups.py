@@ -52,10 +52,14 @@ class OpenGroup:
             self.work.state.put(key, PRESENT)
         elif was and not is_:
             self.work.state.delete(key)
-        self.mark()
+        head = self.record.marked
+        self.mark(head if head < chunk_id and not self.work.is_open(queue, head) else 0)
 
-    def mark(self) -> None:
-        """Set, move or remove the group's ready mark. Deletes the group if it is empty."""
+    def mark(self, unchanged_head: int = 0) -> None:
+        """Set, move or remove the group's ready mark. Deletes the group if it is empty.
+
+        `unchanged_head` is the marked chunk, if it is known to be still first and ready. That saves reading it.
+        """
         work = self.work
         queue = self.queue
         record = self.record
@@ -63,7 +67,7 @@ class OpenGroup:
             return
         if queue.settings.group_rate is None:
             record.served_us = 0  # reset the state of a rate limit that was removed
-        head = self._head()
+        head = self._head(unchanged_head)
         rank = records.RANK_DEFAULT
         if queue.settings.takes_turns:
             rank = record.rank if record.marked and record.rank > records.RANK_DEFAULT else next_round(queue)
@@ -111,12 +115,14 @@ class OpenGroup:
         self.queue.marks -= 1
         self.record.marked = 0
 
-    def _head(self) -> int:
+    def _head(self, unchanged_head: int) -> int:
         """Return the id of the chunk from which the group may be served now, or 0."""
-        head = self.first_chunk()
+        head = unchanged_head or self.first_chunk()
         rate = self.queue.settings.group_rate
         served_us = self.record.served_us
-        if not head or (self.queue.settings.fifo and not is_next_ready(self.work.chunk(self.queue, head))):
+        if not head:
+            return 0
+        if self.queue.settings.fifo and not (unchanged_head or is_next_ready(self.work.chunk(self.queue, head))):
             return 0
         if self.allowance > 0:
             return head

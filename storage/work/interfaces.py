@@ -26,6 +26,7 @@ class Work(Protocol):
     pieces_left: int
     forgets_left: int
     serving: GroupHandle | None
+    follows_steps: bool
     more_ready: set[str]
     ended: dict[str, list[range]]
     timer_ms: float
@@ -65,6 +66,9 @@ class Work(Protocol):
 
     def chunk(self, queue: Queue, chunk_id: int) -> ChunkHandle:
         """Open an existing chunk."""
+
+    def is_open(self, queue: Queue, chunk_id: int) -> bool:
+        """Whether a chunk is open, and may therefore differ from its record."""
 
     def add_chunk(self, queue: Queue, chunk_id: int, record: Chunk, unindexed: int | None = None) -> ChunkHandle:
         """Add a chunk to a queue."""

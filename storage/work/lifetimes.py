@@ -17,7 +17,9 @@ looks like a time to live. See `own_ttl_ms` for how level 8 tells the two apart.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from operator import attrgetter
 
 from trimaran.storage import keys, records
 from trimaran.storage.levels import LIFETIMES_LEVEL
@@ -27,6 +29,8 @@ from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.segments import isolate
 
 _RETENTION_MS_MIN, _ = LIMITS["retention_ms"]
+_FIRST = attrgetter("first")
+_END = attrgetter("end")
 
 
 # --- the record -------------------------------------------------------------------------------------------------------
@@ -64,10 +68,15 @@ def piece(lifetime: DatedLifetime, first: int, count: int) -> DatedLifetime:
     return DatedLifetime(lifetime.ttl_ms, starts, 0, lifetime.at_ms, lifetime.due_ms)
 
 
-def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[RetentionStart]:
+def _overlapping(starts: list[RetentionStart], first: int, end: int) -> slice:
+    """Find the starts of the positions `first` … `end - 1`. After nacks with jitter, each message has its own."""
+    return slice(bisect_right(starts, first, key=_END), bisect_left(starts, end, key=_FIRST))
+
+
+def _clipped(starts: list[RetentionStart], first: int, end: int) -> list[RetentionStart]:
     return [
         RetentionStart(max(each.first, first), min(each.end, end), each.at_ms)
-        for each in starts
+        for each in starts[_overlapping(starts, first, end)]
         if max(each.first, first) < min(each.end, end)
     ]
 
@@ -79,13 +88,15 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
     if work.level < LIFETIMES_LEVEL or not segments:
         return
     lifetime = read(work, number, chunk.id)
-    starts: list[RetentionStart] = []
-    position = 0
+    starts = lifetime.starts
     for segment in segments:
-        starts += _clipped(lifetime.starts, position, segment.first)
-        position = segment.first + segment.count
-        starts.append(RetentionStart(segment.first, position, at_ms))
-    lifetime.starts = starts + _clipped(lifetime.starts, position, chunk.record.count)
+        first = segment.first
+        end = first + segment.count
+        place = _overlapping(starts, first, end)
+        new = [RetentionStart(first, end, at_ms)]
+        if old := starts[place]:
+            new = _clipped(old, 0, first) + new + _clipped(old, end, chunk.record.count)
+        starts[place] = new
     write(work, number, chunk.id, lifetime)
 
 

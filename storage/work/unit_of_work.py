@@ -76,6 +76,8 @@ class UnitOfWork:
         """The histories that the entry may still delete to free space for notes."""
         self.serving: GroupHandle | None = None
         """The group that is being served, or whose chunk is being split. Its mark is updated afterwards."""
+        self.follows_steps = True
+        """False while a workflow adds or acks the message of a step, which it then updates itself."""
         self.more_ready: set[str] = set()
         """The queues in which messages became ready, or in which a lease limit may now allow a delivery."""
         self.ended: dict[str, list[range]] = {}
@@ -333,6 +335,10 @@ class UnitOfWork:
         assert chunk is not None, f"chunk {chunk_id} of queue {queue.number} is marked but missing"
         return chunk
 
+    def is_open(self, queue: Queue, chunk_id: int) -> bool:
+        """Whether a chunk is open, and may therefore differ from its record."""
+        return (queue.number, chunk_id) in self._chunks
+
     def peek_chunk(self, queue: Queue, chunk_id: int) -> Chunk:
         """Return the record of an existing chunk for reading only. This is much cheaper than opening it."""
         chunk = self._chunks.get((queue.number, chunk_id))
@@ -415,8 +421,9 @@ class UnitOfWork:
                 self.cancel_timer(extras.expires_ms, keys.TIMER_EXPIRY, keys.chunk_subject(number, chunk_id))
         if self.level >= LIFETIMES_LEVEL:
             lifetimes.forget(self, number, chunk_id)
-        if self.level >= ORIGINS_LEVEL:
-            self.state.delete(keys.origin_key(number, chunk_id))
+        # Few chunks have an origin, and deleting a missing key costs several times as much as looking it up.
+        if self.level >= ORIGINS_LEVEL and self.state.get(origin_key := keys.origin_key(number, chunk_id)) is not None:
+            self.state.delete(origin_key)
         self.state.delete(keys.entry_key(record.index, number, chunk_id))
 
     def fingerprint_of(self, index: int) -> bytes:

@@ -39,9 +39,14 @@ def is_cancelled(state: State, chunk: Chunk) -> bool:
     return parts is not None and (workflow := find_record(state, parts[1])) is not None and workflow.is_cancelled
 
 
+def _followed(chunk: ChunkHandle) -> tuple[Workflow, Node] | None:
+    work = chunk.work
+    return find_step(work.state, chunk.queue.number, chunk.id, chunk.record) if work.follows_steps else None
+
+
 def changed(chunk: ChunkHandle) -> None:
     """Record whether a chunk's message is a dead letter now."""
-    if (found := find_step(chunk.work.state, chunk.queue.number, chunk.id, chunk.record)) is None:
+    if (found := _followed(chunk)) is None:
         return
     (record, step) = found
     (segment,) = chunk.segments
@@ -58,7 +63,7 @@ def changed(chunk: ChunkHandle) -> None:
 
 def moved(chunk: ChunkHandle, target: Queue, message_id: int) -> None:
     """Record the new place of a chunk's message, before it is added there."""
-    if (found := find_step(chunk.work.state, chunk.queue.number, chunk.id, chunk.record)) is not None:
+    if (found := _followed(chunk)) is not None:
         record, step = found
         step.queue = target.name
         step.queue_number = target.number
@@ -68,7 +73,7 @@ def moved(chunk: ChunkHandle, target: Queue, message_id: int) -> None:
 
 def removed(chunk: ChunkHandle, segment: Segment, event: str) -> None:
     """Record that a chunk's message has left its queue with this event of `storage.work.history`."""
-    if (found := find_step(chunk.work.state, chunk.queue.number, chunk.id, chunk.record)) is not None:
+    if (found := _followed(chunk)) is not None:
         # An ack in a dead-letter queue does not prove that the step ran: the consumer may merely have recorded the
         # message. A late ack from the step's own worker differs in that the message has had no attempt there.
         is_discarded = segment.attempts and _is_in_dead_letter_queue(chunk.queue, segment)

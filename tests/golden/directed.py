@@ -27,7 +27,8 @@ from trimaran.storage.operations import (
     topics,
 )
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, GetAwsState, ListSigningKeys
-from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
+from trimaran.storage.operations.entry import Forget, Keyed, encode_entry, encode_item
+from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.owners import ListOwners, SetOwner
 from trimaran.storage.operations.publish import Publish, Target
@@ -42,7 +43,7 @@ from trimaran.storage.operations.push.queries import (
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.retries import FindRetries, RetryNow
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
 from trimaran.storage.operations.shards import operations as shards
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
@@ -103,7 +104,7 @@ def _message_count(operation) -> int:
         return len(operation.steps)
     if isinstance(operation, CompleteStep):
         return int(operation.has_result)
-    return getattr(operation, "count", int(isinstance(operation, schedules.FireSchedule)))
+    return getattr(operation.inner, "count", int(isinstance(operation, schedules.FireSchedule)))
 
 
 def scripts() -> list[Script]:
@@ -112,7 +113,8 @@ def scripts() -> list[Script]:
     cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead, _pauses)
     cases += (_restored_acks, _workers, _workflows, _interrupted_workflows, _signing_keys)
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
-    cases += (_owners, _ready_limits)
+    cases += (_key_record,)
+    cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
     return [case().script for case in cases]
 
 
@@ -616,6 +618,25 @@ def _retries() -> Writer:
     return log
 
 
+def _key_record() -> Writer:
+    log = Writer("the record of keys, and resealing")
+    log.do(RequireEncryption(True), RaiseLevel(10))
+    log.do(*map(RequireEncryption, (True, True, False)))
+    first, second, third = (digit * 8 for digit in "123")
+    for kind in ("storage", "seal"):
+        log.do(RecordKeys(kind, first), RecordKeys(kind, second, retires=True), RecordKeys(kind, "no id"))
+        log.after(1000)
+        log.do(RecordKeys(kind, second, [third]), RecordKeys(kind, second, retires=True), RecordKeys(kind, first))
+    log.do(RecordKeys("seal", "f" * 8, [f"{number:08}" for number in range(15)]))
+    log.queue("q")
+    log.do(access_keys.CreateAccessKey("TRIADMINADMINADMIN01", b"old", ["admin"], ["*"]), AddSigningKey(b"old", b"pem"))
+    log.do(push.PutPushTarget("q", PushSettings(b"old"), 0))
+    for new in (b"longer", b"new", b"bad"):
+        log.do(*(ResealSecret(kind, "TRIADMINADMINADMIN01", b"old", new) for kind in ("access-key", "signing-key")))
+        log.do(ResealPushTarget("q", b"old", new), ResealPushTarget("none", b"old", new))
+    return log
+
+
 def _owners() -> Writer:
     log = Writer("owners of resources, and a send with a dedup window of its own")
     log.do(RaiseLevel(10))
@@ -642,6 +663,46 @@ def _ready_limits() -> Writer:
         log.do(Send(overflow, 2), Receive(overflow, 2, MINUTE_MS, token), Send(overflow, 2), Send(overflow, 1))
         log.after(2 * MINUTE_MS)
         log.send(overflow)
+        log.send(overflow, 3, delay_ms=MINUTE_MS)
+    return log
+
+
+def _combined_sends() -> Writer:
+    def key(first: int, count: int, name: bytes, owner: str = "") -> SendKey:
+        return SendKey(first, count, name * 16, b"f" * 16, owner)
+
+    log = Writer("sends with the idempotency keys of several requests", KEYS_BYTES_MAX=1)
+    log.do(RaiseLevel(10))
+    log.queue("q", dedup_window_ms=MINUTE_MS)
+    log.do(Send("q", 4, keys=[key(0, 1, b"a", "FULL"), key(2, 2, b"b", "FULL")]))
+    for refused in (key(1, 1, b"a"), key(1, 1, b"c"), key(1, 1, b"d", "FULL"), key(0, 1, b"d"), key(1, 2, b"d")):
+        log.do(Send("q", 2, keys=[key(0, 1, b"c"), refused]))
+    runs = [Run(1, Options()), Run(3, Options(dedup_id="d")), Run(1, Options())]
+    log.do(Send("q", 5, runs, keys=[key(0, 1, b"c"), key(1, 2, b"d"), key(3, 1, b"e"), key(4, 1, b"f")]))
+    for pause_ms in (0, 10 * MINUTE_MS):
+        log.after(pause_ms, times=3)
+        log.do(*(Keyed(name * 16, b"f" * 16, Send("q", 1)) for name in (b"b", b"e")))
+    return log
+
+
+def _grants_and_trusts() -> Writer:
+    def create(letter: str, role: str, **more: list) -> access_keys.CreateAccessKey:
+        return access_keys.CreateAccessKey(letter * 16, b"sealed", [role], ["*"], **more)
+
+    trusts = [records.Trust("k8s", "sub", "billing")]
+    grants = [records.KeyGrant(("producer", "subscriber"), ("mails*", "events"))]
+    log = Writer("access keys with grants and trusts")
+    log.do(RaiseLevel(10))
+    log.do(create("A", "admin", trusts=trusts), create("B", "admin"), create("C", "admin", trusts=trusts))
+    log.do(create("D", "admin", more_grants=grants), create("E", "subscriber"))
+    for _ in range(2):
+        log.do(Keyed(b"k" * 16, b"f" * 16, create("F", "consumer", more_grants=grants, trusts=trusts)))
+    log.do(*(access_keys.RevokeAccessKey(letter * 16) for letter in "BCBEFB"))
+    log.queue("own")
+    log.do(topics.PutTopic("t"), topics.PutSubscription("t", "s", "own", patterns=["o*"]))
+    for patterns in (["other"], ["o*"]):
+        log.do(topics.PutSubscription("t", "s", "own", "a.*", patterns=patterns))
+        log.do(SetOwner("subscription:t:s", ["o*"], [], patterns), topics.DeleteSubscription("t", "s", patterns))
     return log
 
 

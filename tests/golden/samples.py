@@ -80,8 +80,8 @@ class Observed(FakeClient):
         self.store.commit()
 
     async def submit(self, operation, block=b"", *, timeout_ms):
-        if isinstance(operation, symbols.entry.Keyed):
-            self.seen |= {"key": operation.key.hex(), "fingerprint": operation.fingerprint.hex()}
+        for keyed in [operation] if isinstance(operation, symbols.entry.Keyed) else getattr(operation, "keys", ()):
+            self.seen |= {"key": keyed.key.hex(), "fingerprint": keyed.fingerprint.hex()}
         if block:
             self.seen["block"] = bytes(block).hex()
         return await super().submit(operation, block, timeout_ms=timeout_ms)

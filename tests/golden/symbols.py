@@ -85,6 +85,7 @@ STORED = {
     "message properties": properties.Properties,
     "record: access": records.AccessSummary,
     "record: access key": records.AccessKey,
+    "record: extended access key": records.ExtendedAccessKey,
     "record: activity": records.Activity,
     "record: chunk": records.Chunk,
     "record: consumer filter": records.ConsumerFilter,

@@ -16,8 +16,8 @@ from tests.simulation.oracle import Counts
 from tests.simulation.plan import Clients
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.block import StoredMessage, encode_block, messages_in
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.block import StoredMessage, encode_block, messages_in, split_block
+from trimaran.storage.levels import LEVEL_MAX, SEND_KEYS_LEVEL
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import Browse, ChangeMessage, MessageList
 from trimaran.storage.operations.queues import (
@@ -32,7 +32,7 @@ from trimaran.storage.operations.queues import (
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import FILTER_LIMIT, Refused
 from trimaran.storage.operations.schedules import PutSchedule
-from trimaran.storage.operations.send import Send, Sent
+from trimaran.storage.operations.send import Send, SendKey, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.settings import QueueSettings
@@ -78,15 +78,38 @@ class Client:
             self.world.oracle.count(f"refused {reply.outcome.code}")
         return reply
 
-    async def persist(self, operation: Operation, block: bytes = b"") -> Reply | None:
+    async def persist(self, operation: Operation, block: bytes = b"", key: bytes = b"") -> Reply | None:
         """Send an operation with an idempotency key, and retry until there is a response or the retries run out."""
-        keyed = Keyed(self.rng.randbytes(16), bytes(16), operation)  # type: ignore[arg-type]
+        keyed = Keyed(key or self.rng.randbytes(16), bytes(16), operation)  # type: ignore[arg-type]
         for _ in range(self.rng.choice((1, 30, 30, 30))):
             reply = await self.ask(keyed, block, self.rng.choice((200, 1000, 10_000)))
             if reply is not None:
                 return reply
             await self.world.outside.rest(self.rng.uniform(0.01, 1.0))
         return None
+
+    async def persist_combined(self, send: Any, block: bytes) -> Reply | None:
+        """Send each message as a request with a key of its own, as a gateway does: together, and alone after a refusal.
+
+        A client whose response is lost retries, and its retry may be combined too.
+        """
+        rng, keys = self.rng, [self.rng.randbytes(16) for _ in range(send.count)]
+        combined = Send(
+            send.queue, send.count, keys=[SendKey(at, 1, key, bytes(16), "") for at, key in enumerate(keys)]
+        )
+        for _ in range(rng.choice((1, 2, 5))):
+            reply = await self.ask(combined, block, rng.choice((200, 1000, 10_000)))
+            if reply is not None and isinstance(reply.outcome, Refused):
+                break
+            if reply is not None and rng.random() < 0.8:
+                self.world.oracle.count("sends with several keys", len(keys) > 1)
+                return reply
+            await self.world.outside.rest(rng.uniform(0.01, 1.0))
+        requests = zip(split_block(block, send.count), keys, strict=True)
+        return (await asyncio.gather(*(self.persist(Send(send.queue, 1), own, key) for own, key in requests)))[0]
+
+    def _combines(self) -> bool:
+        return self.world.oracle.levels.level >= SEND_KEYS_LEVEL and self.rng.random() < 0.5
 
     def _queue(self) -> str:
         return self.place[1] if self.place is not None else self.rng.choice(QUEUES)
@@ -105,7 +128,8 @@ class Client:
         await self._produce(self.ask)
 
     async def keyed_producer(self) -> None:
-        await self._produce(self.persist)
+        """Send with idempotency keys. Every second such producer stands for a gateway that combines requests."""
+        await self._produce(self.persist_combined if self.plan.number % 2 and self._combines() else self.persist)
 
     async def dated_producer(self) -> None:
         """Send messages for dates near the wall clocks', and keep a schedule."""
@@ -224,8 +248,11 @@ class Client:
     async def crowd(self) -> None:
         """Send many concurrent, independent sends, receives and settles to one gateway."""
         self.place = (self.rng.choice(list(self.world.machines)), self.rng.choice(QUEUES))
-        for act in (self.producer, self.consumer):
+        for act in (self._crowd_producer, self.consumer):
             await asyncio.gather(*(act() for _ in range(self.rng.choice((4, 12)))))
+
+    async def _crowd_producer(self) -> None:
+        await self._produce(self.persist_combined if self._combines() else self.ask)
 
     async def abandoning_consumer(self) -> None:
         """Start a receive, and disconnect before the messages arrive."""

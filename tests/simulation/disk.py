@@ -221,6 +221,8 @@ class DiskStore(MemoryStore):
 
     damage, is_stateless, compaction_failure, salvage = None, False, "", NoSalvage()
 
+    key_id = ""
+
     def __init__(self, disk: Disk, process: Process, watch: Watch) -> None:
         self._disk, self._process, self._watch = disk, process, watch
         self.name: str = process.machine.name

@@ -29,6 +29,7 @@ import structlog
 
 import trimaran.cluster.client.client
 import trimaran.cluster.client.links
+import trimaran.cluster.client.merging
 import trimaran.cluster.gateways
 import trimaran.cluster.leader.leadership
 import trimaran.cluster.leader.wall_clocks
@@ -341,6 +342,7 @@ class World:
             put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.leader.leadership, HANDOVER_BACKOFF_S=HANDOVER_BACKOFF_S)
             put(trimaran.cluster.client.client, time_slice=TimeSlice())  # the global one has used a different clock
+            put(trimaran.cluster.client.merging, IN_FLIGHT_MAX=2)  # so that a few clients suffice for merging
             put(trimaran.cluster.metrics, LAG_PROBE_S=LAG_PROBE_S * 100)
             for module, names in SIDE_FILE_FUNCTIONS.items():
                 put(module, **{name: partial(self._beside, name) for name in names})
@@ -695,7 +697,7 @@ class World:
                 self.say(f"{name} gateway", f"{seq or 'merged'} is {trouble.outcome}: {trouble}")
                 if trouble.outcome == "not_done" and seq is not None:
                     self.oracle.denied(session, seq)
-                elif trouble.outcome == "not_done" and isinstance(operation, Send):
+                elif trouble.outcome == "not_done" and isinstance(operation, Send) and not operation.keys:
                     self.oracle.never_sent(operation, block)
                 raise
             seq = client.seqs.pop(task, None)

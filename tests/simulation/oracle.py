@@ -89,7 +89,6 @@ class Oracle(Watch):
         self.seen_index = 0
         """The last entry whose effect a client has observed."""
         self.counts: dict[str, list[tuple[int, Counts | None]]] = {}
-        self.sends: dict[bytes, tuple[str, Sent]] = {}
         self.sent_as: dict[bytes, tuple[str, int]] = {}
         """Queue and id of each message, by its body."""
         self.never: set[bytes] = set()
@@ -266,11 +265,10 @@ class Oracle(Watch):
             if has_effect(outcome):
                 self._has_effect(index, (item.session, item.seq), encoded)
             if isinstance(inner, Send) and isinstance(outcome, Sent):
-                known = self.sends.setdefault(bodies[0][0], (inner.queue, outcome))
-                if known != (inner.queue, outcome):
-                    self.violate("retried means once", f"{bodies[0][0]!r} was sent as {known} and as {outcome}")
                 for position, (body, _) in enumerate(bodies):
-                    self.sent_as[body] = (inner.queue, outcome.message_id + position)
+                    place = inner.queue, outcome.message_id + position
+                    if (known := self.sent_as.setdefault(body, place)) != place:
+                        self.violate("retried means once", f"{body!r} was sent as {known} and as {place}")
                     if body in self.never:
                         self.violate("refused operations have no effect", f"{body!r} was sent at entry {index}")
         self._count_queues(store, index, names)
@@ -483,6 +481,12 @@ class ObservedReplica(Replica):
         due_s = super().short_tick()
         self.oracle.ticked(self)
         return due_s
+
+    def response_tick(self) -> bool:
+        if has_responded := super().response_tick():
+            self.oracle.count("response ticks")
+            self.oracle.ticked(self)
+        return has_responded
 
     def tick(self) -> None:
         super().tick()

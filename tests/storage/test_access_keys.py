@@ -9,8 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.storage.test_machine import START_MS, Shard
+from trimaran.cluster.network.wire import FRAME_BYTES_MAX
 from trimaran.storage import limits
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import GRANTS_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
@@ -21,13 +23,20 @@ from trimaran.storage.operations.access_keys import (
 )
 from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Keyed
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.records import AccessKey
-from trimaran.storage.roles import is_pattern, matcher, matches
+from trimaran.storage.records import AccessKey, KeyGrant, Trust, encode
+from trimaran.storage.roles import ROLES, is_pattern, matcher, matches
 
 ADMIN, OTHER = "TRIADMINADMINADMIN01", "TRIPRODUCERPRODUCE01"
+
+GRANT, TRUST = KeyGrant(("producer",), ("mails*",)), Trust("k8s", "sub", "billing")
+
+
+def extended(role: str = "consumer", **more: list) -> CreateAccessKey:
+    return CreateAccessKey(OTHER, b"sealed", [role], ["*"], **more)
 
 
 def making(key_id: str = ADMIN, role: str = "admin", *queues: str) -> CreateAccessKey:
@@ -66,6 +75,48 @@ def test_admin_key_exists_whenever_any_key_does() -> None:
     assert shard.do(RevokeAccessKey(ADMIN)) == Done()
     assert shard.do(RevokeAccessKey(OTHER)) == Done()
     assert shard.do(RevokeAccessKey("SECONDADMIN00000")) == Done()
+
+
+def test_admin_key_with_a_trust_is_neither_the_first_nor_the_remaining_one() -> None:
+    shard = Shard()
+    shard.do(RaiseLevel(GRANTS_LEVEL))
+    assert shard.do(extended("admin", trusts=[TRUST])) == Refused(refusals.FIRST_ADMIN)
+    shard.do(making())
+    shard.do(extended("admin", trusts=[TRUST]))
+    assert shard.do(RevokeAccessKey(ADMIN)) == Refused(refusals.LAST_ADMIN)
+    assert [shard.do(RevokeAccessKey(each)) for each in (OTHER, ADMIN)] == [Done(), Done()]
+
+
+def test_list_of_the_largest_access_keys_fits_into_a_frame() -> None:
+    patterns = ("p" * 100,) * (limits.ACCESS_TOTAL_PATTERNS_MAX // limits.ACCESS_GRANTS_MAX)
+    grants = [KeyGrant(ROLES[:-1], patterns)] * (limits.ACCESS_GRANTS_MAX - 1)
+    trust = Trust("i" * 64, "c" * limits.TRUST_CLAIM_BYTES_MAX, "v" * limits.TRUST_VALUE_BYTES_MAX)
+    sealed, note = bytes(limits.ACCESS_SEALED_BYTES_MAX), "n" * limits.ACCESS_NOTE_BYTES_MAX
+    largest = CreateAccessKey(
+        OTHER, sealed, list(ROLES[:-1]), list(patterns), note, grants, [trust] * limits.ACCESS_TRUSTS_MAX
+    )
+    assert largest.is_valid
+    assert len(encode(largest)) * limits.ACCESS_KEYS_MAX < 0.9 * FRAME_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        extended(more_grants=[GRANT] * limits.ACCESS_GRANTS_MAX),
+        extended(more_grants=[KeyGrant(("viewer",), ("a",) * 16)] * 4),
+        extended(more_grants=[KeyGrant(("viewer",), ())]),
+        extended(more_grants=[KeyGrant(("root",), ("*",))]),
+        extended(more_grants=[KeyGrant(("admin",), ("*",))]),
+        extended("admin", more_grants=[GRANT]),
+        extended(trusts=[TRUST] * (limits.ACCESS_TRUSTS_MAX + 1)),
+        extended(trusts=[Trust("a:b", "sub", "a")]),
+        extended(trusts=[Trust("k8s", "", "a")]),
+        extended(trusts=[Trust("k8s", "sub", "a" * (limits.TRUST_VALUE_BYTES_MAX + 1))]),
+    ],
+)
+def test_invalid_grant_or_trust_is_refused(wrong: CreateAccessKey) -> None:
+    assert extended(more_grants=[GRANT], trusts=[TRUST]).is_valid
+    assert not wrong.is_valid
 
 
 def test_retried_key_creation_returns_the_first_key() -> None:

@@ -75,6 +75,19 @@ def test_lifetime_counts_from_the_due_time(options, lifetime_ms):
     queues.expires_in(lifetime_ms)
 
 
+def test_lifetime_of_one_message_restarts_without_changing_its_neighbours():
+    queues = Queues()
+    queues.add(3, delay_ms=1000)
+    queues.after(1000)
+    queues.receive(3)
+    queues.do(Nack("q", [claim(2)], MINUTE_MS))
+    queues.do(Nack("q", [claim(1), claim(3)], 0))
+    queues.after(HOUR_MS - 1)
+    assert queues.states() == ["ready"] * 3
+    queues.after(1)
+    queues.expires_in(MINUTE_MS)
+
+
 @pytest.mark.parametrize("retention_ms", [MINUTE_MS, 14 * DAY_MS])
 @pytest.mark.parametrize(("delay_ms", "waited_ms"), [(0, 5000), (1000, 500), (1000, 5000), (DAY_MS, DAY_MS + 5000)])
 def test_changed_retention_applies_to_waiting_messages(delay_ms, waited_ms, retention_ms):

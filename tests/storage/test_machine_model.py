@@ -16,7 +16,7 @@ from trimaran.storage.operations.entry import Forget, Keyed, Operation
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.records import Quota
 from trimaran.storage.settings import DAY_MS, QueueSettings
@@ -41,6 +41,7 @@ KEYS = st.sampled_from([bytes([number]) * 16 for number in range(4)])
 KEY = "TRIMARANKEY00001"
 OWNERS = st.sampled_from(["", "", KEY])
 FINGERPRINTS = st.sampled_from([b"f" * 16, b"f" * 16, b"g" * 16])
+NAMED = st.tuples(KEYS, FINGERPRINTS, OWNERS)
 
 
 class Rules(ModelComparison):
@@ -122,7 +123,7 @@ class Rules(ModelComparison):
 
     @rule(
         session=SESSIONS,
-        named=st.tuples(KEYS, FINGERPRINTS, OWNERS),
+        named=NAMED,
         queue=NAMES,
         bodies=BATCHES,
         kind=st.integers(0, 3),
@@ -138,6 +139,29 @@ class Rules(ModelComparison):
         operation = (Send(queue, len(bodies)), receive, PurgeQueue(queue), Ack(queue, held))[kind]
         key, fingerprint, owner = named
         self.add(session, Keyed(key, fingerprint, operation, owner), bodies if kind == 0 else [], more=more)
+
+    @rule(
+        session=SESSIONS,
+        queue=NAMES,
+        requests=st.lists(st.tuples(st.none() | NAMED | NAMED, BATCHES), min_size=1, max_size=3),
+        fault=st.sampled_from([(0, 0)] * 8 + [(-1, 0), (1, 0), (0, -1), (0, 1)]),
+        more=MORE,
+    )
+    @precondition(lambda self: self.model.level >= 10)
+    def send_combined(
+        self,
+        session: int,
+        queue: str,
+        requests: list[tuple[tuple[bytes, bytes, str] | None, list[Body]]],
+        fault: tuple[int, int],
+        more: bool,
+    ) -> None:
+        """Requests with and without keys in one send. `fault` is added to each key's position and count."""
+        send_keys, bodies = list[SendKey](), list[Body]()
+        for named, own in requests:
+            send_keys += [SendKey(len(bodies) + fault[0], len(own) + fault[1], *named)] if named else []
+            bodies += own
+        self.add(session, Send(queue, len(bodies), keys=send_keys), bodies, more=more)
 
     @rule(back=st.integers(0, 15), session=st.none() | SESSIONS, more=MORE)
     @precondition(lambda self: self.history)

@@ -60,9 +60,13 @@ class Owners(ModelComparison):
     def subscribe(self, name, pattern, enveloped, by_program):
         self.add(1, PutSubscription("t", name, "a", pattern, enveloped=enveloped, early=True, by_program=by_program))
 
-    @rule(resource=st.sampled_from(RESOURCES), scope=st.sampled_from([[], ["*"], ["a", "t"]]))
-    def set_owner(self, resource, scope):
-        self.add(1, SetOwner(resource, scope, ["paused"] * len(scope)))
+    @rule(
+        resource=st.sampled_from(RESOURCES),
+        scope=st.sampled_from([[], ["*"], ["a", "t"]]),
+        patterns=st.sampled_from([[], ["a*"], ["b"]]),
+    )
+    def set_owner(self, resource, scope, patterns):
+        self.add(1, SetOwner(resource, scope, ["paused"] * len(scope), patterns))
 
     @rule(operation=st.sampled_from(CREATIONS + REMOVALS))
     def create_or_remove(self, operation):

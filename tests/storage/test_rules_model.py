@@ -17,7 +17,7 @@ from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.redrive import FILTERS, RATES
 from tests.storage.model.state import Body
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
-from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
@@ -25,11 +25,12 @@ from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
 from trimaran.storage.operations.registrations import DeleteRegistration, Kind, PutRegistration
 from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
 from trimaran.storage.operations.timers import SetCalendar
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Plan, Run
+from trimaran.storage.records import KeyGrant, Trust
 from trimaran.storage.settings import Backoff, QueueSettings, Rate, contradiction
 
 MINUTE_MS = 60_000
@@ -342,13 +343,17 @@ class AllRules(ModelComparison):
 
     @rule(
         name=st.sampled_from("abcd"),
-        role=st.sampled_from(["producer", "admin", "monitor"]),
+        role=st.sampled_from(["producer", "admin", "monitor", "subscriber"]),
+        has_grants=st.booleans(),
+        has_trust=st.booleans(),
         revoke=st.booleans(),
         more=MORE,
     )
-    def change_access(self, name: str, role: str, revoke: bool, more: bool) -> None:
+    def change_access(self, name: str, role: str, has_grants: bool, has_trust: bool, revoke: bool, more: bool) -> None:
         key_id = name.upper() * 16
-        made = CreateAccessKey(key_id, b"sealed", [role], ["*"], note=name)
+        grants = [KeyGrant(("consumer",), (name,))] if has_grants and role != "admin" else []
+        trusts = [Trust("k8s", "sub", name)] if has_trust else []
+        made = CreateAccessKey(key_id, b"sealed", [role], ["*"], name, grants, trusts)
         self.add(1, RevokeAccessKey(key_id) if revoke else made, more=more)
 
     @rule(offset_ms=st.sampled_from([0, 1, -1500, 50_000, -70_000, 200_000, -900_000]), more=MORE)
@@ -376,11 +381,28 @@ class AllRules(ModelComparison):
             operation, bodies = sending(queue, runs)
             self.add(1, Send(queue, operation.count, operation.runs, [], window_ms), bodies, more=more)
 
+    @rule(queue=QUEUES, runs=RUNS, names=st.lists(st.integers(0, 20), min_size=3, max_size=3), more=MORE)
+    def send_combined_and_retry(self, queue: str, runs: Runs, names: list[int], more: bool) -> None:
+        """Each run is a request with a key, and an access key of its own. Each is then repeated alone."""
+        if self.model.level < 10:
+            return
+        named = [(bytes([name]) * 16, b"f" * 16, f"TRIMARANKEY{name:05}") for name in names]
+        counts = [len(bodies) for _, bodies in runs]
+        send_keys = [SendKey(sum(counts[:at]), count, *named[at]) for at, count in enumerate(counts)]
+        operation, bodies = sending(queue, runs)
+        self.add(1, replace(operation, keys=send_keys), bodies, more=more)
+        for each, run in zip(send_keys, runs, strict=True):
+            operation, bodies = sending(queue, [run])
+            self.add(1, Keyed(each.key, each.fingerprint, operation, each.owner), bodies, more=True)
+        self.propose()
+
     @rule(queue=st.sampled_from("ab"), limit=st.sampled_from([2, 4]), data=st.data())
     def count_only_ready(self, queue: str, limit: int, data: st.DataObject) -> None:
         if self.model.level >= 10:
             chosen = replace(data.draw(SETTINGS[queue]), messages_max=limit, count_only_ready=True)
+            self.propose()
             self.add(1, PutQueue(queue, chosen))
+            self.run_all_timers(0, 2)  # groups pick up new limits through timers
 
     @rule(pause_ms=PAUSES)
     def propose_later(self, pause_ms: int) -> None:
@@ -449,6 +471,17 @@ def test_count_only_ready_evicts_no_more_than_a_send_adds() -> None:
     life.run_all_timers(MINUTE_MS, 4)
     life.add(1, Send("a", 1), [(b"", b"")])
     assert [message.message_id for message in life.model.queues["a"].messages] == [2, 3, 4, 5]
+    life.teardown()
+
+
+def test_count_only_ready_evicts_nothing_for_delayed_messages() -> None:
+    """Otherwise delayed sends that each fit would evict ready messages when a gateway merges them."""
+    life = AllRules()
+    life.prepare()
+    life.add(1, PutQueue("a", QueueSettings(messages_max=3, overflow="drop_oldest", count_only_ready=True)))
+    life.add(1, Send("a", 2), [(b"", b"")] * 2)
+    life.add(1, *sending("a", [(Options(delay_ms=900), [(b"", b"")] * 2), (Options(), [(b"", b"")])]))
+    assert [message.message_id for message in life.model.queues["a"].messages] == [1, 2, 3, 4, 5]
     life.teardown()
 
 

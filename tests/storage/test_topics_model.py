@@ -117,6 +117,12 @@ class Topics(ModelComparison):
     def unsubscribe(self, topic: str, name: str, everything: bool) -> None:
         self.add(1, DeleteTopic(topic) if everything else DeleteSubscription(topic, name))
 
+    @rule(name=NAMES, own=st.sampled_from(PLAIN), deletes=st.booleans())
+    def change_as_subscriber(self, name: str, own: str, deletes: bool) -> None:
+        self.add(
+            1, DeleteSubscription("t", name, [own]) if deletes else PutSubscription("t", name, own, patterns=[own])
+        )
+
     @rule(topic=st.sampled_from(TOPICS), other=st.sampled_from([False, False, False, True]), when=WHEN, labels=LABELS)
     def put_topic(self, topic: str, other: bool, when: Literal["ever", "new", "there"], labels: dict[str, str]) -> None:
         self.add(1, PutTopic(topic, (topic == "t.fifo") != other, labels, when))

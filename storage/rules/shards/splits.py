@@ -100,6 +100,8 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
         if work.level >= SEALED_SIGNING_LEVEL:
             work.state.delete(keys.SIGNING_KEY)
             work.state.delete(keys.SEALED_SIGNING_KEYS)
+        if work.state.get(keys.KEY_RECORD) is not None:
+            work.state.delete(keys.KEY_RECORD)
         # The earlier dead letters stay in the parent's count.
         work.shard.given_up = 0
     cleanup = placement.cleanup if operation.steps == placement.steps else b""

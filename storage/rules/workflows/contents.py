@@ -29,9 +29,14 @@ def hold(workflow: OpenWorkflow, step: Node, block: ParsedBlock, position: int) 
 
 def discard(workflow: OpenWorkflow, step: Node) -> None:
     """Stop holding a step's bytes, if there are any."""
+    if (chunk := find_content(workflow.work.state, workflow.record, step)) is not None:
+        release(workflow, step, chunk)
+
+
+def release(workflow: OpenWorkflow, step: Node, chunk: Chunk) -> None:
+    """Stop holding a step's bytes, whose chunk the caller has read."""
     state = workflow.work.state
     number = workflow.record.number
-    if (chunk := find_content(state, workflow.record, step)) is not None:
-        state.delete(keys.chunk_key(number, step.number))
-        state.delete(keys.entry_key(chunk.index, number, step.number))
-        workflow.record.bytes -= chunk.blocks[0].size
+    state.delete(keys.chunk_key(number, step.number))
+    state.delete(keys.entry_key(chunk.index, number, step.number))
+    workflow.record.bytes -= chunk.blocks[0].size

@@ -107,9 +107,11 @@ def _send(work: UnitOfWork, workflow: OpenWorkflow, step: Node, queue: Queue, me
     group = options.group or (key if settings.fifo else "")
     options = replace(options, key=key, group=group, priority=0 if settings.groups else options.priority)
     step.queue_number = queue.number
+    work.follows_steps = False
     step.message_id = send_stored(work, queue, message, options)
+    work.follows_steps = True
     step.options = None
     workflow.put(step, NodeState.ACTIVE)
-    contents.discard(workflow, step)
+    contents.release(workflow, step, message)
     if queue.name != record.queues[0]:
         link(work, (record.queues[0], queue.name))

@@ -93,13 +93,12 @@ def _check_quota(work: UnitOfWork, workflow: OpenWorkflow, result: ParsedBlock |
 def _succeed(
     work: UnitOfWork, workflow: OpenWorkflow, step: Node, operation: CompleteStep, result: ParsedBlock | None
 ) -> Refused | None:
-    queue_number, step.queue_number = step.queue_number, 0
-    # Store the step without its queue first, so that the ack of its message does not end the step.
-    workflow.put(step)
-    if (refused := _ack(work, operation)) is not None:
-        step.queue_number = queue_number
-        workflow.put(step)
+    work.follows_steps = False
+    refused = _ack(work, operation)
+    work.follows_steps = True
+    if refused is not None:
         return refused
+    step.queue_number = 0
     if result is not None:
         contents.hold(workflow, step, result, 0)
     workflow.end_node(step)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import random
+from operator import methodcaller
 from typing import Any
+
+from msgspec.structs import replace
 
 from tests.simulation.cluster_time import SLACK_MS
 from tests.simulation.history import History, Hold
@@ -18,8 +21,8 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import GetQueue, ListQueues, PutQueue
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, STALE_RECEIPT, Refused
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, IDEMPOTENCY_MISMATCH, STALE_RECEIPT, Refused
+from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Committed, Transaction
@@ -57,13 +60,18 @@ class Clients:
         self.is_started = self.is_draining = False
 
     async def ask(self, operation: Any, bodies: tuple[bytes, ...] = (), *, is_keyed: bool = False) -> Reply | None:
-        """Submit an operation, and check its response. With an idempotency key, retry until there is one."""
+        """Submit an operation, and check its response. With an idempotency key, retry until there is one.
+
+        Some sends carry their key as in a combined send, until that is refused because an earlier attempt has used it.
+        """
         world, block = self._world, encode_block([(body, b"") for body in bodies]) if bodies else b""
-        request = Keyed(self._rng.randbytes(16), bytes(16), operation) if is_keyed else operation
+        request = alone = Keyed(self._rng.randbytes(16), bytes(16), operation) if is_keyed else operation
+        if is_keyed and isinstance(operation, Send) and self._rng.random() < 0.5:
+            request = replace(operation, keys=[SendKey(0, operation.count, alone.key, alone.fingerprint, "")])
         while True:
             node = self._rng.choice(NODES)
             try:
-                reply = await world.through(node, lambda router: router.submit(request, block, timeout_ms=TIMEOUT_MS))
+                reply = await world.through(node, methodcaller("submit", request, block, timeout_ms=TIMEOUT_MS))
             except (ClusterError, BrokenError) as error:
                 self._failed(node, operation, error)
                 if is_keyed:
@@ -72,7 +80,14 @@ class Clients:
                 if isinstance(error, ClusterError) and error.outcome == "not_done":
                     self._oracle.denied(list(bodies))
                 return None
+            if request is not alone and reply.outcome == Refused(IDEMPOTENCY_MISMATCH):
+                self._oracle.totals["combined sends repeated alone"] += 1
+                request = alone
+                continue
             self._check(node, operation, list(bodies), reply)
+            if request is not alone and self._rng.random() < 0.3:  # the response is lost
+                await self._pause(PAUSE_S)
+                continue
             return reply
 
     def _failed(self, node: str, operation: Any, error: Exception) -> None:

@@ -109,6 +109,9 @@ def test_snapshot_install_is_atomic_under_a_crash_at_any_line(
     installer.begin_state(sum(len(data) for _, data in chunks))
     for chunk in chunks:
         installer.write(*chunk)
+    # Only new threads are traced, so the thread that wrote the bodies must not be the one to complete their file.
+    while not installer._log.body_import.is_done:
+        os.sched_yield()
     before = sys.gettrace()
     threading.settrace(record_files)
     try:

@@ -305,7 +305,8 @@ class ModelComparison(RuleBasedStateMachine):
         assert [info.queue for info in listed(self.stores[0])] == sorted(self.model.queues)
         known, _ = answer(self.stores[0], ListAccessKeys())
         assert isinstance(known, AccessKeyList)
-        assert known.keys == sorted(self.model.access_keys.known.values(), key=lambda key: key.id)
+        shortest = [key.shortest() if isinstance(key, records.ExtendedAccessKey) else key for key in known.keys]
+        assert shortest == sorted(self.model.access_keys.known.values(), key=lambda key: key.id)
         assert dead_lettered_count(self.stores[0]) == self.model.given_up
         links = {keys.read_link(key) for key, _ in self.stores[0].scan(keys.LINKS)}
         assert links == self.model.links.pairs | {(other, name) for name, other in self.model.links.pairs}

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING
 
 from trimaran.storage import limits
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.entry import Keyed, Outcome, encode_outcome
+from trimaran.storage.operations.entry import Keyed, Operation, Outcome, encode_outcome
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
+from trimaran.storage.operations.transactions import Transaction
 
 if TYPE_CHECKING:
     from tests.storage.model.naive import Naive
@@ -67,3 +69,15 @@ class IdempotencyRecords:
             if not memory.until_ms:
                 is_roomy = self.bytes_of(memory.owner) <= self.soft_max_bytes
                 memory.until_ms = memory.at_ms + (limits.KEY_WINDOW_MS if is_roomy else limits.KEY_WINDOW_MIN_MS)
+
+
+def has_misplaced_keys(operation: Operation) -> bool:
+    """Whether a send with keys is part of another operation, or its keys lack ascending positions of their own."""
+    if isinstance(operation, Keyed | Transaction):
+        parts = [operation.operation] if isinstance(operation, Keyed) else operation.steps
+        return any(isinstance(part, Send) and part.keys for part in parts)
+    if not isinstance(operation, Send):
+        return False
+    positions = [each.first + offset for each in operation.keys for offset in range(each.count)]
+    is_ascending = positions == [position for position in range(operation.count) if position in positions]
+    return not is_ascending or any(each.count < 1 for each in operation.keys)

@@ -161,7 +161,7 @@ def check_records(store: Store) -> None:
     access_keys = [records.decode_access_key(value) for _, value in store.scan(keys.ACCESS, b"\x00")]
     kept = records.decode_access(store.get(keys.ACCESS) or records.encode(records.AccessSummary()))
     assert kept.keys == len(access_keys)
-    assert kept.admins == sum("admin" in key.roles for key in access_keys)
+    assert kept.admins == sum("admin" in key.roles and not key.trusts for key in access_keys)
     topics = {
         topic.number: topic for topic in map(records.decode_topic, (value for _, value in store.scan(keys.TOPICS)))
     }

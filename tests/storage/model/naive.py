@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from tests.storage.model.access_keys import AccessKeys
 from tests.storage.model.calendar_time import Calendar
 from tests.storage.model.filter_indexes import Indexing
-from tests.storage.model.idempotency import IdempotencyRecords
+from tests.storage.model.idempotency import IdempotencyRecords, has_misplaced_keys
 from tests.storage.model.lifetimes import Lifetimes
 from tests.storage.model.links import Links
 from tests.storage.model.owners import Owners
@@ -26,7 +26,7 @@ from tests.storage.model.redrive import Redrives
 from tests.storage.model.registrations import Registrations
 from tests.storage.model.restores import Restores
 from tests.storage.model.schedules import Schedules
-from tests.storage.model.sending import Sending
+from tests.storage.model.sending import Sending, share_of
 from tests.storage.model.state import Body, Bucket, Message, Queue, Session, rank
 from tests.storage.model.topics import Topics
 from trimaran.storage import limits
@@ -122,6 +122,8 @@ class Naive:
         return outcome
 
     def dispatch(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
+        if has_misplaced_keys(operation):
+            return Refused(refusals.MALFORMED)
         if self.restores.refuses(operation):
             return Refused(refusals.CLUSTER_PAUSED)
         if self.push.is_reserved_for_sns(operation):
@@ -131,6 +133,8 @@ class Naive:
         match operation:
             case Keyed():
                 return self.keyed(operation, bodies, actual)
+            case Send() if operation.keys:
+                return self.combined(operation, bodies, actual)
             case MarkRestored() | ResumeCluster():
                 return self.restores.do(operation)
             case SetCalendar():
@@ -248,6 +252,21 @@ class Naive:
         outcome = self.do(operation.operation, bodies, actual)
         if has_effect(outcome):
             self.keys.remember(operation, outcome)
+        return outcome
+
+    def combined(self, operation: Send, bodies: list[Body], actual: Outcome) -> Outcome:
+        """Apply a send with the keys of several requests. Each key gets the record of a `Keyed` send."""
+        requests = [Keyed(each.key, each.fingerprint, operation, each.owner) for each in operation.keys]
+        names = [request.key for request in requests]
+        if any(name in self.keys.known or names.count(name) > 1 for name in names):
+            return Refused(refusals.IDEMPOTENCY_MISMATCH)
+        for request in requests:
+            if (refused := self.keys.recall(request)) is not None:
+                return refused
+        outcome = self.do(replace(operation, keys=[]), bodies, actual)
+        if isinstance(outcome, Sent):
+            for request, each in zip(requests, operation.keys, strict=True):
+                self.keys.remember(request, share_of(outcome, each.first, each.count))
         return outcome
 
     def transact(self, operation: Transaction, bodies: list[Body]) -> Outcome:

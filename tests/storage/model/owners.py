@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from tests.storage.model.topics import is_foreign
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, Outcome
@@ -63,6 +64,11 @@ class Owners:
             return Refused(refusals.MALFORMED)
         if operation.resource not in self.settings:
             return Refused(NOT_FOUND[operation.resource.split(":")[0]])
+        _, name, *subscription = operation.resource.split(":")
+        if subscription and is_foreign(
+            self.model.topics.known[name].subscriptions[subscription[0]], operation.patterns
+        ):
+            return Refused(refusals.SUBSCRIPTION_FORBIDDEN)
         self.known[operation.resource] = msgspec.structs.replace(
             self.known[operation.resource], scope=operation.scope, file_settings=operation.file_settings
         )

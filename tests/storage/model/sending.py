@@ -42,7 +42,10 @@ class Sending:
         queue.lent_window_ms = operation.dedup_window_ms
         originals = self.originals(queue, options, bodies)
         new = [content for content, original in zip(bodies, originals, strict=True) if original is None]
-        refused = self.ensure_capacity(queue, len(new), sum(len(body) + len(rest) for body, rest in new))
+        limited = [option for option, original in zip(options, originals, strict=True) if original is None]
+        if settings.count_only_ready:
+            limited = [option for option in limited if not self.due_ms(queue, option)]
+        refused = self.ensure_capacity(queue, len(limited), sum(len(body) + len(rest) for body, rest in new))
         if refused is not None:
             return refused
         for option in options:
@@ -133,12 +136,15 @@ class Sending:
                 self._naive.remove(queue, message, "dropped")
         return None
 
+    def due_ms(self, queue: Queue, option: Options) -> int:
+        now_ms = self._naive.now_ms
+        delay_ms = queue.settings.delay_ms if option.delay_ms < 0 else option.delay_ms
+        due_ms = option.at_ms - self._naive.calendar.offset_ms if option.at_ms else now_ms + delay_ms
+        return due_ms if due_ms > now_ms else 0
+
     def add(self, queue: Queue, option: Options, content: Body) -> int:
         settings, now_ms = queue.settings, self._naive.now_ms
-        delay_ms = settings.delay_ms if option.delay_ms < 0 else option.delay_ms
-        due_ms = option.at_ms - self._naive.calendar.offset_ms if option.at_ms else now_ms + delay_ms
-        due_ms = due_ms if due_ms > now_ms else 0
-        message = Message(queue.next_id, content, now_ms, option, due_ms=due_ms)
+        message = Message(queue.next_id, content, now_ms, option, due_ms=self.due_ms(queue, option))
         self._naive.calendar.delayed(message, option.at_ms)
         self._naive.lifetimes.sent(queue, message)
         message.rank = rank(settings, option.priority, now_ms)
@@ -151,3 +157,11 @@ class Sending:
                 del queue.dedups[next(iter(queue.dedups))]
             queue.dedups[dedup] = (message.message_id, now_ms + queue.dedup_window_ms)
         return message.message_id
+
+
+def share_of(sent: Sent, first: int, count: int) -> Sent:
+    """Return the outcome of the request that gave `count` messages of a send, from position `first` on."""
+    before, own = sent.runs[:first], sent.runs[first : first + count]
+    duplicates = sum(run.duplicate for run in own)
+    next_id = sent.message_id + first - sum(run.duplicate for run in before)
+    return Sent(next_id, count - duplicates, sent.at_ms, own if duplicates else [])

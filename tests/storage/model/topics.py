@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -90,6 +91,8 @@ class Topics:
             case DeleteSubscription():
                 if operation.name not in topic.subscriptions:
                     return Refused(refusals.SUBSCRIPTION_NOT_FOUND)
+                if is_foreign(topic.subscriptions[operation.name], operation.patterns):
+                    return Refused(refusals.SUBSCRIPTION_FORBIDDEN)
                 self.model.push.unsubscribed(topic.subscriptions.pop(operation.name))
                 return Done()
             case PutSubscription():
@@ -98,12 +101,14 @@ class Topics:
                     return Refused(refusals.QUEUE_NOT_FOUND)
                 if queue is not None and self.destination(topic, operation.queue) is None:
                     return Refused(refusals.TOPIC_KIND)
+                if old is not None and is_foreign(old, operation.patterns):
+                    return Refused(refusals.SUBSCRIPTION_FORBIDDEN)
                 if old is not None and MARK in old.queue:
                     return Refused(refusals.MANAGED_BY_SNS)
                 if operation.instead_of != -1 and operation.instead_of != topic.versions.get(operation.name, 0):
                     return Refused(refusals.SUBSCRIPTION_CHANGED)
                 new = topic.subscriptions[operation.name] = msgspec.structs.replace(
-                    operation, instead_of=-1, early=False, by_program=False
+                    operation, instead_of=-1, early=False, by_program=False, patterns=[]
                 )
                 return TopicPut(old is None, old != new)
             case Publish():
@@ -229,3 +234,8 @@ def fits(pattern: list[str], key: list[str]) -> bool:
     if pattern[0] == "#":
         return fits(pattern[1:], key) or (bool(key) and fits(pattern, key[1:]))
     return bool(key) and pattern[0] in ("*", key[0]) and fits(pattern[1:], key[1:])
+
+
+def is_foreign(subscription: PutSubscription, patterns: list[str]) -> bool:
+    """Whether there are patterns, and the subscription's queue matches none."""
+    return bool(patterns) and not any(fnmatchcase(subscription.queue.partition(MARK)[0], each) for each in patterns)

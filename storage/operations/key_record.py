@@ -1,0 +1,87 @@
+"""Operations on the record of storage keys and seal keys, and on the secrets that a seal key encrypts."""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+from trimaran.storage.levels import KEY_RECORD_LEVEL
+from trimaran.storage.operations.command import Command, Done
+from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
+from trimaran.storage.records.key_record import KEYS_MAX, KeyKind
+from trimaran.storage.rights import Right
+
+_KEY_ID = re.compile(r"[0-9a-f]{8,16}")
+
+
+def _traits(scope: Scope = Scope.ONE_SHARD) -> CommandTraits:
+    return CommandTraits(
+        KEY_RECORD_LEVEL,
+        Right.ADMINISTER,
+        scope,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
+
+
+class RecordKeys(Command[Done], frozen=True, tag=210):
+    """Record the key that every node has as its current one. It has no effect if that key is retired."""
+
+    traits = _traits()
+
+    kind: KeyKind
+    current: str
+    others: list[str] = []
+    """The further keys in the nodes' files."""
+    retires: bool = False
+    """Whether to retire all other keys. The operation then has no effect unless `current` is current already."""
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return len(self.others) < KEYS_MAX and all(map(_KEY_ID.fullmatch, (self.current, *self.others)))
+
+
+class RequireEncryption(Command[Done], frozen=True, tag=211):
+    """Begin or stop refusing the replicas whose stores have no storage key, or a retired one."""
+
+    traits = _traits()
+
+    is_required: bool
+
+
+class ResealSecret(Command[Done], frozen=True, tag=212):
+    """Store the same secret under another seal key. It has no effect unless `old` is still stored."""
+
+    traits = _traits()
+
+    kind: Literal["access-key", "signing-key"]
+    id: str
+    """The id of the access key; empty for a signing key."""
+    old: bytes
+    new: bytes
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`. Sealing does not change the length, so the limits of the secret still hold."""
+        return 0 < len(self.old) == len(self.new)
+
+
+class ResealPushTarget(Command[Done], frozen=True, tag=213):
+    """Like `ResealSecret`, for the endpoint of a push target, which may be in a data shard."""
+
+    traits = _traits(Scope.QUEUE)
+
+    queue: str
+    old: bytes
+    new: bytes
+
+    @property
+    def is_valid(self) -> bool:
+        """See `ResealSecret`."""
+        return 0 < len(self.old) == len(self.new)
+
+
+KeyRecordOperation = RecordKeys | RequireEncryption | ResealSecret | ResealPushTarget
